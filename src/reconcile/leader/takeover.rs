@@ -69,7 +69,30 @@ fn should_take_over(cx: &Context) -> bool {
             return voter == cx.node();
         }
     }
-    false
+    voter_that_hears_isolated_node(cx, leader, &online_nodes) == Some(cx.node())
+}
+
+/// A node that hears too few voters stops its services, and only a leader that hears it can suspect it for that.
+fn voter_that_hears_isolated_node<'a>(
+    cx: &'a Context,
+    leader: &NodeId,
+    online_nodes: &[&NodeId],
+) -> Option<&'a NodeId> {
+    let is_missed = |name: &&&NodeId| hears_too_few_voters(cx, name) && reports_silence(cx, leader, name);
+    let isolated_node = *online_nodes.iter().find(is_missed)?;
+    let other_nodes = Vec::from_iter(online_nodes.iter().copied().filter(|name| *name != isolated_node));
+    cx.leadership.voters.iter().find(|voter| {
+        other_nodes.contains(voter)
+            && !reports_silence(cx, voter, isolated_node)
+            && reaches_all(cx, voter, &other_nodes)
+    })
+}
+
+fn hears_too_few_voters(cx: &Context, name: &NodeId) -> bool {
+    let Some(node) = cx.state.nodes.get(name) else { return false };
+    let voters = Vec::from_iter(&cx.leadership.voters);
+    let unheard_count = cx.contacts.count_voters_unheard_by(name, &node.incarnation.boot, &voters, cx.suspect_after());
+    !cx.is_majority(voters.len() - unheard_count)
 }
 
 /// The voter that should lead in order to reach these nodes. One that shuts down, or whose fencing attempt is still open,

@@ -35,6 +35,16 @@ fn a_node_that_shuts_down_leads_if_only_it_reaches_the_successor_of_its_primary(
 }
 
 #[test]
+fn a_voter_takes_the_lead_if_only_it_hears_a_node_that_has_no_quorum() {
+    let mut sim = settled_cluster(ClusterKind::ThreeNodes.spec(), |_| {});
+    make_leader(&mut sim, 0);
+    sim.inject_fault(Fault::InboundBlocked { host: 1, duration_ms: FOREVER_MS });
+    cut_link(&mut sim, 0, 1);
+    run_for(&mut sim, 10_000);
+    assert!(!sim.newest_state().is_online(&"n2".into()));
+}
+
+#[test]
 fn a_voter_takes_the_lead_again_soon_after_it_has_lost_it() {
     let mut sim = settled_cluster(ClusterKind::ThreeNodes.spec(), |_| {});
     make_leader(&mut sim, 0);
