@@ -423,6 +423,7 @@ impl Sim {
             self.check_fencing_for_failed_stops(&state_before, command);
             self.check_start_ends_ban(state, command);
             self.apply_data_loss_decision(command);
+            self.apply_disk_decision(command);
         }
     }
 }

@@ -111,6 +111,9 @@ impl Sim {
             if !self.can_run_agents(host) && (is_exclusive || has_failed_start || is_renamed) {
                 return Some(Excuse::AgentCannotBeRun);
             }
+            if !self.can_run_agents(host) && !state.has(Feature::AgentsNotRun) && is_promotable(spec, name) {
+                return Some(Excuse::UnfinishedUpgrade);
+            }
         }
         if self.is_unprobed_by_host_without_agents(spec, name) {
             return Some(Excuse::AgentCannotBeRun);
@@ -252,11 +255,15 @@ impl Sim {
         }
         let grace_ms = spec.cluster.join_grace.as_millis() as u64;
         let healthy_hosts = (0..self.hosts.len()).filter(|other| self.is_host_healthy(*other));
+        let is_unheard_by_leader = self.log.leader.is_some_and(|leader| !self.has_heard_current_boot(leader, host));
         let mut daemons = healthy_hosts.filter_map(|other| self.hosts[other].daemon.as_ref());
         let has_joined_unheard = self.has_boot_joined(host)
             && self.hosts[host].daemon.as_ref().is_some_and(|daemon| daemon.started_at_ms > watched.healthy_at_ms);
         daemons.all(|it| {
-            (it.started_at_ms >= watched.healthy_at_ms || has_joined_unheard || !self.has_boot_joined(host))
+            (it.started_at_ms >= watched.healthy_at_ms
+                || has_joined_unheard
+                || is_unheard_by_leader
+                || !self.has_boot_joined(host))
                 && self.now_ms < it.started_at_ms + grace_ms
         })
     }

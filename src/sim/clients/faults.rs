@@ -164,7 +164,7 @@ impl Sim {
 
     fn may_election_end_leases(&self) -> bool {
         let has_had_election = self.log.leader.is_none() || self.now_ms < self.log.next_election_at_ms + LEASE_MS;
-        has_had_election && !self.newest_state().has(Feature::LeasesFromVoters)
+        (has_had_election || self.extra_write_ms > 0) && !self.newest_state().has(Feature::LeasesFromVoters)
     }
 
     /// Whether a host of a pair has had no leader for so long that it must stop this primary.

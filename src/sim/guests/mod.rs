@@ -22,11 +22,12 @@ pub use volumes::with_volume;
 
 use super::check::Invariant;
 use super::world::Sim;
+use crate::faults::Fault;
 use crate::world::agents::{RunningService, ServiceId};
 use crate::world::machines::SimHost;
 use hafen_guest::{GuestError, MigrationProgress};
 use hafen_model::{DiskId, LogIndex, ResourceId};
-use hafen_state::Phase;
+use hafen_state::{Command, DiskCommand, Feature, OperatorDiskDecision, Phase};
 use std::collections::BTreeMap;
 
 pub const GUEST_NAME: &str = "vm";
@@ -87,6 +88,8 @@ pub struct SharedGuestState {
     shared_dir_token: Option<LogIndex>,
     /// The sequence number of the last disk write that was acknowledged to the guest.
     last_acked_write_number: u64,
+    /// The host whose copy an operator has chosen, until the guest runs again.
+    accepted_copy: Option<usize>,
     /// How often the guest has booted.
     pub boot_count: u64,
     /// If set, the next migration succeeds at its destination, but the acknowledgement does not reach the source.
@@ -164,11 +167,30 @@ impl Sim {
         self.hosts[host].hypervisor.qemu_process.is_some_and(|process| !process.is_paused)
     }
 
+    pub fn apply_disk_decision(&mut self, command: &Command) {
+        if let Command::Disk(DiskCommand::Decision { decision: OperatorDiskDecision::Accept(node), .. }) = command {
+            self.guests.accepted_copy = Some(self.host_index(node));
+        }
+    }
+
+    /// Up to feature level 5, a disk that fails just before the loss of its peer still counts as current.
+    fn may_have_lost_writes(&self, host: usize) -> bool {
+        let broken_disk = Fault::Guest(GuestFault::DiskReplicaBreaks { host });
+        let has_broken_disk = self.faults.iter().any(|planned| planned.fault == broken_disk);
+        self.guests.accepted_copy == Some(host) || (has_broken_disk && !self.newest_state().has(Feature::WatchedDisks))
+    }
+
     /// Resumes the guest's QEMU process on a host. Checks that the guest runs nowhere else, and that it sees all
     /// acknowledged writes.
     fn resume_guest(&mut self, host: usize) {
         let Some(process) = self.hypervisor_mut(host).qemu_process else { return };
         let host_number = host + 1;
+        if self.may_have_lost_writes(host)
+            && let Some(write_number) = self.newest_readable_write(host)
+        {
+            self.guests.last_acked_write_number = self.guests.last_acked_write_number.min(write_number);
+        }
+        self.guests.accepted_copy = None;
         let last_acked_write_number = self.guests.last_acked_write_number;
         if let Some(other_host) =
             (0..self.hosts.len()).find(|other_host| *other_host != host && self.guest_runs_on(*other_host))

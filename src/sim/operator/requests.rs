@@ -9,7 +9,7 @@ use hafen_operator::report::planned;
 use hafen_operator::report::text::button_label_and_cli_command;
 use hafen_operator::types::{FenceKind, FenceRequest, OperateRequest, Operation, PlanView, WaitFor};
 use hafen_operator::{ApiError, ErrorCode};
-use hafen_plan::{TargetProposal, TargetRefusal, WaivedChecks, check_target};
+use hafen_plan::{TargetProposal, TargetRefusal, WaivedChecks, check_against_lost_nodes, check_target};
 use hafen_state::{Command, State};
 use std::fmt;
 use std::sync::Arc;
@@ -194,7 +194,23 @@ impl Sim {
             Force::Yes => WaivedChecks { held_revision: false, ..WaivedChecks::ALL },
         };
         let state = self.newest_state();
-        Ok(check_target(TargetProposal { spec, waived, proposer: None, now_ms: state.now_ms }, state)?)
+        check_target(TargetProposal { spec, waived, proposer: None, now_ms: state.now_ms }, state)?;
+        if matches!(force, Force::No) {
+            check_against_lost_nodes(spec, &self.state_without_silent_nodes())?;
+        }
+        Ok(())
+    }
+
+    /// A push waits for the checks on all nodes, and so notices one that was lost just before.
+    fn state_without_silent_nodes(&self) -> State {
+        let mut state = State::clone(self.newest_state());
+        for (host, machine) in self.hosts.iter().enumerate() {
+            let is_expected = state.is_online(&machine.name) && !state.nodes[&machine.name].restarting;
+            if is_expected && !self.is_daemon_responsive(host) {
+                state.suppose().lose(&machine.name, "no heartbeat");
+            }
+        }
+        state
     }
 
     /// Like [`Self::request`], for the checks of a push.

@@ -62,8 +62,10 @@ impl Sim {
         self.crash(host);
         // Keep the host's current voter status. It is a property of the cluster, so the snapshot must not restore it.
         let was_voter = self.hosts[host].is_voter;
+        let max_clock_offset_ms = self.hosts[host].max_clock_offset_ms;
         self.hosts[host] = *snapshot.host;
         let machine = &mut self.hosts[host];
+        machine.max_clock_offset_ms = max_clock_offset_ms;
         machine.is_voter = was_voter;
         machine.exclusion = Some(RetirementReason::DiskRestored);
         machine.stays_off = true;

@@ -35,6 +35,11 @@ const DUPLICATE_HEARTBEAT_PERCENT: u64 = 20;
 const MAX_DUPLICATE_DELAY_MS: u64 = 4_000;
 
 impl Sim {
+    pub fn has_heard_current_boot(&self, receiver: usize, sender: usize) -> bool {
+        let record = self.hosts[receiver].heartbeats_by_peer.get(&sender);
+        receiver == sender || record.is_some_and(|record| record.boot == self.boot_id(sender))
+    }
+
     /// Whether requests from one host reach another. Ignores random losses.
     pub fn can_reach(&self, from: usize, to: usize) -> bool {
         self.heartbeats_reach(from, to) && !self.tcp_cut_links.contains(&(from, to))
