@@ -149,9 +149,10 @@ impl LocalStops {
         if claims.is_empty() {
             return Graph::default();
         }
-        // Overrides, fencing attempts and failures must not keep this node from stopping its services.
+        // Overrides and their end, fencing attempts and failures must not keep this node from stopping its services.
         let mut local_state = state.clone();
         local_state.overrides.clear();
+        local_state.awaited_monitors.clear();
         local_state.attempts.clear();
         local_state.disk_rollbacks.clear();
         if let Some(node) = local_state.nodes.get_mut(cx.node()) {

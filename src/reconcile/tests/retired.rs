@@ -141,6 +141,18 @@ fn leader_left_behind_stops_its_services_and_neither_leads_nor_fences() {
 }
 
 #[test]
+fn node_left_behind_stops_a_service_whose_maintenance_has_just_ended() {
+    let mut cluster = three_node_cluster();
+    cluster.add_running(&["ip@n1"]);
+    cluster.state.awaited_monitors.insert("ip".into(), [("n2".into(), cluster.state.index)].into());
+    let mut node = start_node("n1", &cluster.state);
+    let mut running_services = BTreeSet::from(["ip".to_owned()]);
+    let (stopped_services, _) =
+        run_retired_node(&mut node, RetirementReason::LeftBehind, &mut running_services, &mut 0);
+    assert_eq!(stopped_services, ["ip"]);
+}
+
+#[test]
 fn node_that_reports_an_old_disk_is_fenced_even_without_claims() {
     let mut state = three_node_cluster().state;
     let mut answered_commands = Vec::new();

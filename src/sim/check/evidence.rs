@@ -5,7 +5,7 @@ use super::{Invariant, accepted_commands};
 use crate::world::Sim;
 use crate::world::agents::instance_service_id;
 use hafen_model::ResourceId;
-use hafen_state::{Command, Entry, OverrideKind, Refusal, State};
+use hafen_state::{Command, Entry, Refusal, State};
 
 /// Whether a commit has removed an unmanaged resource. Its services go on running without the cluster.
 fn was_removed_while_unmanaged(state_before: &State, state_after: &State, resource: &ResourceId) -> bool {
@@ -63,12 +63,7 @@ impl Sim {
         let running_services =
             self.hosts[host].services.iter().filter(|(_, service)| !service.is_outside_cluster_control());
         let running_services: Vec<_> = running_services.map(|(service_id, _)| service_id.to_string()).collect();
-        // An excluded host never learns that a maintenance has ended.
-        let machine = &self.hosts[host];
-        let mut overrides = self.states[machine.applied_index].overrides.values();
-        let keeps_unmanaged_services =
-            machine.exclusion.is_some() && overrides.any(|it| it.kind == OverrideKind::Maintenance);
-        if is_clean_exit && !running_services.is_empty() && !keeps_unmanaged_services {
+        if is_clean_exit && !running_services.is_empty() {
             self.report_violation(
                 Invariant::Evidence,
                 format!("n{} left while {running_services:?} run there", host + 1),
