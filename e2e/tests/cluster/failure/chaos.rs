@@ -11,8 +11,9 @@ fn a_storm_of_faults_and_requests_runs_nothing_twice_and_loses_no_acknowledged_w
 
 #[test]
 fn routine_work_goes_on_beside_a_node_that_cannot_be_fenced_and_a_fetched_commit_waits_for_it() {
-    let case = "three nodes with a source; n3 dies with its devices; clean web up; change web; restart dir; \
-                change the address of web; repair";
+    // The replica of `dir` that starts first becomes the primary. The drain makes sure that n3 dies with a replica.
+    let case = "three nodes with a source; drain n3; undrain n3; n3 dies with its devices; clean web up; change web; \
+                restart dir; change the address of web; repair";
     assert_never_finds(case, |finding| {
         matches!(finding, Finding::AwaitsOperator(_) | Finding::StaysRefused | Finding::Refused { .. })
     });
