@@ -130,6 +130,8 @@ fn can_show(traits: &Traits, fault: Planted) -> bool {
     if fault == Planted::PairPrimaryStopsForStandby {
         let is_fenced_pair = traits.layout == Layout::Pair && traits.fencing == Fencing::Devices;
         is_fenced_pair && traits.timeouts == Timeouts::Default && traits.has_database()
+    } else if fault == Planted::RenameForgetsReplicas {
+        traits.has_database()
     } else if fault == Planted::FilesCountAsLoadedEarly {
         traits.has(ServiceKind::ConfigFiles)
     } else if is_in(EXPECTED_VIOLATIONS_BY_PAIR_MUTANT) {
