@@ -143,7 +143,7 @@ watchdog-test: build-release ## takeover from a virtual machine whose only fenci
 	@$(if $(CASES),:,WATCHDOG=softdog ./e2e/vm/watchdog.sh frozen)
 	@$(if $(CASES),:,PAIR=1 ./e2e/vm/watchdog.sh link cut frozen fenced hangs)
 
-fuzz: ## feed the parsers what nobody would write: SECONDS=180 for each target (needs nightly; rustup installs it; not part of test)
+fuzz: ## feed the parsers what nobody would write: SECONDS=180 for each target (not part of test)
 	@./fuzz/run.sh $(or $(SECONDS),180)
 
 chaos: deps-test build ## play commits, commands and lasting faults on real clusters for MINUTES=15, while clients watch (SEED=, NODES=2, 3 or 5, CASE=; as root)

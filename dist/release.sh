@@ -3,14 +3,12 @@
 #
 # usage: release.sh [x86_64|aarch64]...    the default is both; it runs on x86-64
 #
-# A program needs at least the glibc that it was linked with, so the compilers and an old glibc come from conda-forge.
+# A program needs at least the glibc that it was linked with, so the C compilers and an old glibc come from conda-forge.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 GLIBC=2.28
-# conda-forge must have the standard library for arm64 in this version.
-RUST=1.94.0
-TOOLS=$PWD/target/portable-tools-$RUST-$GLIBC
+TOOLS=$PWD/target/portable-tools-$GLIBC
 OUTPUT=target/artifacts
 VERSION=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
 
@@ -22,8 +20,8 @@ fail() {
 install_tools() {
     [ ! -e "$TOOLS/bin/cc" ] || return 0
     command -v micromamba >/dev/null || fail "micromamba is missing; see https://mamba.readthedocs.io"
-    micromamba create -y -q -p "$TOOLS" --override-channels -c conda-forge "rust=$RUST" \
-        "rust-std-aarch64-unknown-linux-gnu=$RUST" gcc_impl_linux-{64,aarch64}=14 sysroot_linux-{64,aarch64}=$GLIBC
+    micromamba create -y -q -p "$TOOLS" --override-channels -c conda-forge \
+        gcc_impl_linux-{64,aarch64}=14 sysroot_linux-{64,aarch64}=$GLIBC
     # These compilers would make root load libraries from the directory of the build.
     sed -i "s|-rpath $TOOLS/lib||g" "$TOOLS"/lib/gcc/*/*/specs
     ln -s x86_64-conda-linux-gnu-gcc "$TOOLS/bin/cc"
@@ -37,6 +35,7 @@ build() ( # ARCHITECTURE...
     for architecture in "$@"; do
         name=${architecture}_unknown_linux_gnu prefix=$TOOLS/bin/$architecture-conda-linux-gnu
         export "CC_$name=$prefix-gcc" "AR_$name=$prefix-ar" "CARGO_TARGET_${name^^}_LINKER=$prefix-gcc"
+        rustup target add "$architecture-unknown-linux-gnu"
         targets+=(--target "$architecture-unknown-linux-gnu")
     done
     PATH=$TOOLS/bin:$PATH LIBZ_SYS_STATIC=1 cargo build --locked --profile dist --target-dir target/portable \
@@ -51,7 +50,7 @@ try_with_old_glibc() { # ARCHITECTURE
         "$(program_of "$1")" validate manifests/quickstart --agents snapshot >/dev/null
 }
 
-# The tests run with another compiler and another profile.
+# The tests run with another linker and another profile.
 try_playground() (
     directory=$(mktemp -d)
     trap 'rm -r "$directory"' EXIT

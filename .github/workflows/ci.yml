@@ -24,10 +24,13 @@ jobs:
       options: --privileged --init --volume /tmp
     steps:
       - name: Install git and make
-        run: apt-get update -qq && apt-get install -qq -y --no-install-recommends ca-certificates git make
+        run: apt-get update -qq && apt-get install -qq -y --no-install-recommends ca-certificates git libatomic1 make
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - name: Run the checks and tests
         run: |
           git config --global --add safe.directory "$PWD"

@@ -42,12 +42,15 @@ jobs:
       options: --privileged --init --volume /tmp
     steps:
       - name: Install git and make
-        run: apt-get update -qq && apt-get install -qq -y --no-install-recommends ca-certificates git make
+        run: apt-get update -qq && apt-get install -qq -y --no-install-recommends ca-certificates git libatomic1 make
       - uses: actions/checkout@v4
         with:
           # `make upgrade-test` builds the previous release.
           fetch-depth: 0
           persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - name: Run the suite
         # A timeout of the job would skip the upload of the logs.
         timeout-minutes: 340

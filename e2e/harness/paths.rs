@@ -8,10 +8,10 @@ pub fn repository_path(path: &str) -> PathBuf {
     root.expect("this crate is in e2e/harness").join(path)
 }
 
-/// The hafen program of the same build: it is beside a tool, and one directory above a test.
+/// The hafen program of the same build: it is beside a tool, and a test is in `build/PACKAGE/HASH/out` below it.
 pub fn hafen_binary() -> Option<PathBuf> {
     let current_exe = std::env::current_exe().ok()?;
-    current_exe.ancestors().skip(1).take(2).map(|directory| directory.join("hafen")).find(|binary| binary.is_file())
+    current_exe.ancestors().skip(1).take(5).map(|directory| directory.join("hafen")).find(|binary| binary.is_file())
 }
 
 /// The path of a tool that `make deps` installs into `target`. Panics if it is missing.

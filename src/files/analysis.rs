@@ -83,7 +83,7 @@ pub fn in_released_dialect(file_sets: &FileSets) -> Option<FileSets> {
 }
 
 pub(super) fn digest_of(value: &impl serde::Serialize) -> Digest {
-    Digest::of(&postcard::to_stdvec(value).expect("plain data always serialises"))
+    Digest::of(&postcard::to_vec(value).expect("plain data always serialises"))
 }
 
 struct FileSetAnalyzer<'a> {

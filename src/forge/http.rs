@@ -151,7 +151,7 @@ impl ForgeHttpClient {
 /// A client for a server outside the cluster. It trusts the CAs of the machine and of `ca_file`, and follows no redirect.
 pub fn http_client(ca_file: Option<&str>) -> Result<Client, ForgeError> {
     // reqwest uses the crypto provider of the process. Setting it twice is harmless.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = crate::tls::crypto_provider().install_default();
 
     let mut builder = Client::builder()
         .user_agent(concat!("hafen/", env!("CARGO_PKG_VERSION")))

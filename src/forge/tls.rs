@@ -3,14 +3,22 @@
 //! `openssl req -x509` marks a self-signed certificate as a CA, and rustls refuses a server that presents one.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use rustls_platform_verifier::Verifier;
 use std::sync::Arc;
 
+#[expect(deprecated, reason = "ring has no post-quantum key exchange; see ARCHITECTURE.md for why hafen keeps it")]
+pub(crate) fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 pub(crate) fn config_trusting(certificates: Vec<CertificateDer<'static>>) -> Result<ClientConfig, Error> {
     let verifier = Arc::new(FileVerifier::new(certificates)?);
-    Ok(ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(crypto_provider())).with_safe_default_protocol_versions()?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
 
 #[derive(Debug)]
@@ -21,7 +29,7 @@ struct FileVerifier {
 
 impl FileVerifier {
     fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Self, Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         Ok(Self { chains: Verifier::new_with_extra_roots(certificates.clone(), provider)?, certificates })
     }
 }

@@ -248,11 +248,9 @@ fn decode_next<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> Result<T, Heartb
 
 fn append_encoded(bytes: &mut Vec<u8>, value: &impl Serialize) {
     let previous_len = bytes.len();
-    match postcard::to_extend(value, std::mem::take(bytes)) {
-        Ok(extended) => *bytes = extended,
-        // Encoding strings and numbers into a growing vector cannot fail. If it did, the receiver would refuse the
-        // datagram.
-        Err(_) => bytes.truncate(previous_len),
+    // Encoding strings and numbers into a growing vector cannot fail. If it did, the receiver would refuse the datagram.
+    if postcard::to_extend(value, bytes).is_err() {
+        bytes.truncate(previous_len);
     }
 }
 

@@ -234,6 +234,7 @@ impl MetricsWatcher {
 
     /// Limits the log's size in bytes; openraft only counts entries. If a few large entries fill the log, this requests
     /// a snapshot, and then a purge of all entries in it.
+    #[expect(clippy::result_large_err, reason = "the error type is openraft's")]
     async fn limit_log_size(&mut self, metrics: &LogMetrics) -> Result<(), Fatal<u64>> {
         if self.store.log_bytes() <= self.max_log_bytes {
             self.snapshot_index_before_compaction = None;

@@ -166,5 +166,5 @@ impl<T: Transport> RaftLog<T> {
 }
 
 fn encode_response<A: Serialize>(response: &A) -> Result<Bytes, RaftRequestError> {
-    postcard::to_stdvec(response).map(Bytes::from).map_err(|error| RaftRequestError::Malformed(error.to_string()))
+    postcard::to_vec(response).map(Bytes::from).map_err(|error| RaftRequestError::Malformed(error.to_string()))
 }

@@ -9,7 +9,7 @@
 
 use super::error::LogError;
 use super::log_file::{private_open_options, reserve, sync_dir};
-use super::types::{LogId, SerdeBytes, SnapshotMeta};
+use super::types::{DecodeError, LogId, SerdeBytes, SnapshotMeta};
 use sha2::Digest as _;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -56,7 +56,7 @@ impl SnapshotFile {
             return Ok(());
         }
         let path = self.dir.join(SNAPSHOT_FILE);
-        let encoded_meta = postcard::to_stdvec(meta)
+        let encoded_meta = postcard::to_vec(meta)
             .map_err(|error| LogError::Io { path: path.clone(), text: format!("cannot encode a snapshot: {error}") })?;
         let meta_length = u32::try_from(encoded_meta.len())
             .map_err(|_| LogError::Io { path: path.clone(), text: "the snapshot's metadata is too long".to_owned() })?;
@@ -128,7 +128,7 @@ pub(super) enum SnapshotParseError {
     #[error("the checksum of the snapshot does not match")]
     WrongChecksum,
     #[error(transparent)]
-    Metadata(#[from] postcard::Error),
+    Metadata(#[from] DecodeError),
 }
 
 /// Checks the bytes of a snapshot file, and splits them into Raft's metadata and the encoded state.

@@ -370,6 +370,7 @@ impl RaftLogStore {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    #[expect(clippy::result_large_err, reason = "the error type is openraft's")]
     async fn read(&self, range: Option<RangeInclusive<u64>>) -> Result<Vec<RaftEntry>, StorageError> {
         let Some(range) = range else { return Ok(Vec::new()) };
         {

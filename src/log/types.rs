@@ -7,6 +7,7 @@ use hafen_model::NodeId;
 use hafen_state::Refusal;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::Digest as _;
+use std::convert::Infallible;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -26,6 +27,8 @@ openraft::declare_raft_types!(
         AsyncRuntime = crate::network::runtime::RuntimeWithLongTimeouts,
 );
 
+pub(super) type EncodeError = postcard::SerializerError<Infallible, Infallible>;
+pub(super) type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
 pub(super) type RaftEntry = openraft::Entry<TypeConfig>;
 pub(super) type LogId = openraft::LogId<u64>;
 pub(super) type Vote = openraft::Vote<u64>;

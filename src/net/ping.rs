@@ -90,8 +90,9 @@ fn is_reply(address: IpAddr, request: &[u8], packet: &[u8]) -> bool {
 /// The checksum of RFC 1071, for an even number of bytes.
 fn internet_checksum(bytes: &[u8]) -> u16 {
     let mut sum: u16 = 0;
-    for word in bytes.chunks_exact(2) {
-        let (wrapped_sum, has_carry) = sum.overflowing_add(u16::from_be_bytes([word[0], word[1]]));
+    let (words, _) = bytes.as_chunks();
+    for word in words {
+        let (wrapped_sum, has_carry) = sum.overflowing_add(u16::from_be_bytes(*word));
         sum = wrapped_sum + u16::from(has_carry);
     }
     !sum

@@ -288,6 +288,7 @@ impl ServerCertVerifier for PinnedCaVerifier {
     }
 }
 
+#[expect(deprecated, reason = "ring has no post-quantum key exchange; see ARCHITECTURE.md for why hafen keeps it")]
 pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -146,7 +146,7 @@ impl JoinToken {
     /// Encodes the token as the string that the operator copies. It contains the secret: show it once, and never log
     /// it.
     pub fn to_text(&self) -> Result<String, NetError> {
-        let bytes = postcard::to_stdvec(self)
+        let bytes = postcard::to_vec(self)
             .map_err(|_| NetError::Token { text: self.id.to_string(), reason: "it cannot be encoded" })?;
         Ok(format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
     }

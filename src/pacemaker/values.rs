@@ -110,7 +110,7 @@ pub(super) fn parse_timestamp(text: &str) -> Option<i64> {
             sign * (hours * 3600 + minutes * 60)
         }
     };
-    let utc_time = date.to_datetime(time).to_zoned(jiff::tz::TimeZone::UTC).ok()?;
+    let utc_time = date.to_datetime(time).to_zoned_datetime(jiff::tz::TimeZone::UTC).ok()?;
     Some(utc_time.timestamp().as_second() - utc_offset_secs)
 }
 

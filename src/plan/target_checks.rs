@@ -13,7 +13,7 @@ use hafen_model::{
     ChangeWindow, Dependencies, NoChangeWindowOpen, NodeId, NodeRole, ResourceId, Revision, Spec, TargetRole,
 };
 use hafen_state::{ClaimKey, Feature, OverrideKind, Refusal, State};
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of names in the message of a refusal.
@@ -70,7 +70,7 @@ pub enum TargetRefusal {
         abbreviated_list(disturbed),
         describe_next_change_window(opens.as_ref())
     )]
-    OutsideWindow { disturbed: Vec<String>, opens: Option<Zoned> },
+    OutsideWindow { disturbed: Vec<String>, opens: Option<ZonedDateTime> },
     #[error(
         "`files` and virtual machines need this version of hafen on every node: an older version would start \
          services without them{}",
@@ -480,7 +480,7 @@ fn abbreviated_list(names: &[impl ToString]) -> String {
     }
 }
 
-fn describe_next_change_window(opens: Option<&Zoned>) -> String {
+fn describe_next_change_window(opens: Option<&ZonedDateTime>) -> String {
     match opens {
         Some(opens) => format!("the next one opens at {}", opens.strftime("%F %R %Z")),
         None => "no future window is scheduled".to_owned(),

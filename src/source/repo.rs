@@ -12,7 +12,8 @@ use super::durable::{replace_file, sync_directory};
 use super::error::SourceError;
 use super::hooks;
 use super::process::{self, GitCall};
-use git2::{ErrorCode, Oid, Repository};
+use super::unreadable::UnreadableRepoCause;
+use git2::{ErrorCode, ObjectFormat, Oid, Repository};
 use hafen_model::Revision;
 use std::ffi::OsString;
 use std::fs;
@@ -70,8 +71,9 @@ impl Repo {
         let is_new = Repository::open_bare(path).is_err();
         if is_new {
             let mut options = git2::RepositoryInitOptions::new();
-            options.bare(true).external_template(false).initial_head("main").mkpath(true);
-            Repository::init_opts(path, &options).map_err(|error| repo.git_error("creating the repository", error))?;
+            let to_source_error = |error| repo.git_error("creating the repository", error);
+            options.bare(true).external_template(false).mkpath(true).initial_head("main").map_err(to_source_error)?;
+            Repository::init_opts(path, &options).map_err(to_source_error)?;
         }
         ensure_file_content(&path.join(LIBGIT2_CONFIG), "[core]\n\tfsyncObjectFiles = true\n")?;
         repo.check_git_version()?;
@@ -232,6 +234,10 @@ impl Repo {
     pub(super) fn open_libgit2(&self) -> Result<Repository, SourceError> {
         let to_source_error = |error| self.git_error("opening the repository", error);
         let git = Repository::open_bare(&self.path).map_err(to_source_error)?;
+        // libgit2 could read it, but the repositories of the nodes use SHA-1, and git cannot push from one to the other.
+        if git.object_format() != ObjectFormat::Sha1 {
+            return Err(UnreadableRepoCause::Sha256ObjectFormat.into_error(self.path.display()));
+        }
         let libgit2_config = self.path.join(LIBGIT2_CONFIG);
         if libgit2_config.exists() {
             let mut config = git.config().map_err(to_source_error)?;

@@ -215,7 +215,7 @@ impl State {
                 devices.push((&device.agent, &device.params, &device.targets));
             }
         }
-        Some(Digest::of(&postcard::to_stdvec(&devices).expect("strings and maps always serialise")))
+        Some(Digest::of(&postcard::to_vec(&devices).expect("strings and maps always serialise")))
     }
     /// The first claim of a resource on this node.
     pub fn claim_on<'a>(&'a self, resource: &'a ResourceId, node: &NodeId) -> Option<&'a Claim> {

@@ -283,7 +283,7 @@ async fn the_password_goes_nowhere_else() {
 /// A TLS server that presents this certificate and answers one request with an empty list of systems.
 async fn tls_server(key: &rcgen::KeyPair, certificate: &rcgen::Certificate) -> u16 {
     let key = rustls::pki_types::PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-    let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let config = rustls::ServerConfig::builder_with_provider(Arc::new(super::tls::crypto_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

@@ -23,7 +23,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Creates the HTTP client for a BMC. `ca` is the path of a PEM file with trusted certificates, which is read at once.
 pub(crate) fn build_client(ca: Option<&str>, insecure: bool) -> Result<Client, ConfigError> {
     // reqwest's own verifier uses the default provider of the process. Installing it twice is harmless.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = crypto_provider().install_default();
     let mut builder = Client::builder()
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
@@ -80,8 +80,13 @@ fn read_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, Certifi
     Ok(certificates)
 }
 
+#[expect(deprecated, reason = "ring has no post-quantum key exchange; see ARCHITECTURE.md for why hafen keeps it")]
+pub(super) fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 fn tls_config(trust: BmcCertificateTrust) -> Result<ClientConfig, ConfigError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let mut roots = RootCertStore::empty();
     if let BmcCertificateTrust::Certificates(certificates) = &trust {
         // The file may hold a BMC's own certificate, which need not be valid as a CA certificate. Skip such

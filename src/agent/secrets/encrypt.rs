@@ -5,9 +5,7 @@
 
 use super::sops::{self, Cipher, KEY_BYTES, NONCE_BYTES};
 use super::{AgeKeys, DecryptError};
-use aes_gcm::Nonce;
-use aes_gcm::aead::{AeadInPlace, KeyInit};
-use age::x25519::Recipient;
+use aes_gcm::aead::{AeadInOut, KeyInit};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use hafen_model::{SopsDocument, SopsRecipient, SopsText, SopsValue};
@@ -17,6 +15,10 @@ use zeroize::Zeroizing;
 
 /// The random bytes of a generated password, which make 32 characters.
 const PASSWORD_BYTES: usize = 24;
+
+/// A public key of the form `age1…`.
+#[expect(deprecated, reason = "the keys of existing clusters have this form")]
+type Recipient = age::x25519::Recipient;
 
 /// The plain text of a secret. Its memory is wiped when it is dropped.
 pub type SecretValue = Zeroizing<String>;
@@ -53,7 +55,7 @@ pub fn encrypt_value(
     last_modified: &str,
 ) -> Result<SopsDocument, EncryptError> {
     let data_key = random_bytes::<KEY_BYTES>()?;
-    let cipher = Cipher::new(aes_gcm::Key::<Cipher>::from_slice(&*data_key));
+    let cipher = Cipher::new((&*data_key).into());
     let associated_data = format!("{key}:");
     let text = SopsText::Sealed(encrypt_text(&cipher, value, &associated_data)?);
     let mac = sops::format_mac(&Sha512::digest(value));
@@ -92,7 +94,7 @@ fn encrypt_text(cipher: &Cipher, text: &str, associated_data: &str) -> Result<St
     let nonce = random_bytes::<NONCE_BYTES>()?;
     let mut data = Zeroizing::new(text.as_bytes().to_vec());
     let tag = cipher
-        .encrypt_in_place_detached(Nonce::from_slice(&*nonce), associated_data.as_bytes(), &mut data)
+        .encrypt_inout_detached((&*nonce).into(), associated_data.as_bytes(), data.as_mut_slice().into())
         .map_err(|_| EncryptError::TooLong)?;
     let (data, nonce, tag) = (STANDARD.encode(&*data), STANDARD.encode(*nonce), STANDARD.encode(tag));
     Ok(format!("ENC[AES256_GCM,data:{data},iv:{nonce},tag:{tag},type:str]"))

@@ -180,6 +180,7 @@ pub fn generate_key(path: &Path, add_another: bool) -> Result<AgeKeys, KeyError>
 }
 
 fn prepend_new_key(path: &Path) -> io::Result<()> {
+    #[expect(deprecated, reason = "nodes of earlier releases accept only X25519 keys")]
     let identity = Identity::generate();
     let secret_key = Zeroizing::new(identity.to_string().expose_secret().to_owned());
     let mut text = Zeroizing::new(format!("# public key: {}\n{}\n", identity.to_public(), secret_key.as_str()));

@@ -10,7 +10,7 @@
 
 use super::{AgeKeys, DecryptError, SopsValueError};
 use aes_gcm::aead::consts::U32;
-use aes_gcm::aead::{AeadInPlace, KeyInit};
+use aes_gcm::aead::{AeadInOut, KeyInit};
 use aes_gcm::aes::Aes256;
 use aes_gcm::{AesGcm, Nonce, Tag};
 use base64::Engine as _;
@@ -24,7 +24,6 @@ pub(super) type Cipher = AesGcm<Aes256, U32>;
 
 pub(super) const KEY_BYTES: usize = 32;
 pub(super) const NONCE_BYTES: usize = 32;
-const TAG_BYTES: usize = 16;
 /// With the SOPS option `mac_only_encrypted`, the input of the MAC begins with the SHA-256 of these bytes. SOPS calls
 /// that hash `MACOnlyEncryptedInitialization`.
 const SOPS_MAC_ONLY_ENCRYPTED_SEED: &[u8] = b"sops";
@@ -96,17 +95,11 @@ fn decrypt(cipher: &Cipher, text: &str, associated_data: &str) -> Result<Zeroizi
     let data = decode_field(text, "data").ok_or(SopsValueError::Malformed)?;
     let nonce = decode_field(text, "iv").ok_or(SopsValueError::Malformed)?;
     let tag = decode_field(text, "tag").ok_or(SopsValueError::Malformed)?;
-    if nonce.len() != NONCE_BYTES || tag.len() != TAG_BYTES {
-        return Err(SopsValueError::WrongNonceOrTagLength);
-    }
+    let nonce = Nonce::try_from(nonce.as_slice()).map_err(|_| SopsValueError::WrongNonceOrTagLength)?;
+    let tag = Tag::try_from(tag.as_slice()).map_err(|_| SopsValueError::WrongNonceOrTagLength)?;
     let mut plaintext = Zeroizing::new(data);
     cipher
-        .decrypt_in_place_detached(
-            Nonce::from_slice(&nonce),
-            associated_data.as_bytes(),
-            &mut plaintext,
-            Tag::from_slice(&tag),
-        )
+        .decrypt_inout_detached(&nonce, associated_data.as_bytes(), plaintext.as_mut_slice().into(), &tag)
         .map_err(|_| SopsValueError::GcmAuthenticationFailed)?;
     Ok(plaintext)
 }

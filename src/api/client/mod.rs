@@ -66,6 +66,10 @@ impl Client {
     /// Creates a client for a socket path. git's hooks get this path from the daemon.
     pub fn at(socket: PathBuf) -> Result<Self, ClientError> {
         // reqwest needs a rustls crypto provider even for a Unix socket without TLS. Installing it twice is harmless.
+        #[expect(
+            deprecated,
+            reason = "ring has no post-quantum key exchange; see ARCHITECTURE.md for why hafen keeps it"
+        )]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let http = reqwest::Client::builder()
             .unix_socket(socket.clone())

@@ -113,7 +113,7 @@ pub async fn run_operation(
     let mut request =
         OperateRequest { dry_run: options.dry_run, force: options.force, ..basic_request(operation, options.reason) };
     if let Some(until) = options.until {
-        request.expires_ms = Some(term::parse_expiry_time(until, &jiff::Zoned::now())?);
+        request.expires_ms = Some(term::parse_expiry_time(until, &jiff::ZonedDateTime::now())?);
         // If `--until` is a duration, send the duration too. The expiry then does not depend on the clock of this
         // machine.
         request.lasts_ms = term::parse_duration(until).ok().map(|duration| duration.as_millis() as u64);

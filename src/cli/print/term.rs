@@ -136,7 +136,7 @@ impl From<ParseExpiryTimeError> for CliError {
 
 /// Parses a future point in time. Accepts a duration from now (`10m`), a local time of day (`18:30`, its next
 /// occurrence), a local date and time, or RFC 3339. Returns milliseconds since 1970.
-pub fn parse_expiry_time(text: &str, now: &jiff::Zoned) -> Result<u64, ParseExpiryTimeError> {
+pub fn parse_expiry_time(text: &str, now: &jiff::ZonedDateTime) -> Result<u64, ParseExpiryTimeError> {
     let now_ms = unix_ms(now.timestamp());
     let until_ms = match hafen_model::duration::parse(text) {
         Ok(duration) => now_ms.saturating_add(duration.as_millis() as u64),
@@ -149,18 +149,18 @@ pub fn parse_expiry_time(text: &str, now: &jiff::Zoned) -> Result<u64, ParseExpi
 }
 
 /// Parses RFC 3339, a local date and time, or the next occurrence of a local time of day.
-fn parse_timestamp(text: &str, now: &jiff::Zoned) -> Result<jiff::Timestamp, ParseExpiryTimeError> {
+fn parse_timestamp(text: &str, now: &jiff::ZonedDateTime) -> Result<jiff::Timestamp, ParseExpiryTimeError> {
     if let Ok(timestamp) = text.parse::<jiff::Timestamp>() {
         return Ok(timestamp);
     }
     if let Ok(local) = text.parse::<jiff::civil::DateTime>() {
-        return Ok(local.to_zoned(now.time_zone().clone())?.timestamp());
+        return Ok(local.to_zoned_datetime(now.time_zone().clone())?.timestamp());
     }
     // Require a colon, because otherwise a bare `10` would be parsed as ten o'clock.
     if text.contains(':')
         && let Ok(time_of_day) = text.parse::<jiff::civil::Time>()
     {
-        let time_today = now.date().to_datetime(time_of_day).to_zoned(now.time_zone().clone())?;
+        let time_today = now.date().to_datetime(time_of_day).to_zoned_datetime(now.time_zone().clone())?;
         let next_occurrence = if &time_today > now { time_today } else { time_today.tomorrow()? };
         return Ok(next_occurrence.timestamp());
     }
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn until_is_a_duration_a_time_of_day_or_a_moment() {
-        let now: jiff::Zoned = "2026-05-01T12:00:00+02:00[Europe/Berlin]".parse().unwrap();
+        let now: jiff::ZonedDateTime = "2026-05-01T12:00:00+02:00[Europe/Berlin]".parse().unwrap();
         let parse = |text: &str| parse_expiry_time(text, &now).map(format_time);
         assert_eq!(parse("10m").unwrap(), "2026-05-01T10:10:00Z");
         assert_eq!(parse("18:30").unwrap(), "2026-05-01T16:30:00Z");

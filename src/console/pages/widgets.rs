@@ -151,8 +151,8 @@ pub fn author_name(author: &str) -> &str {
     author.split(" <").next().unwrap_or_default()
 }
 
-pub fn local_time(ms: u64) -> jiff::Zoned {
-    jiff::Timestamp::from_millisecond(ms as i64).unwrap_or_default().to_zoned(jiff::tz::TimeZone::system())
+pub fn local_time(ms: u64) -> jiff::ZonedDateTime {
+    jiff::Timestamp::from_millisecond(ms as i64).unwrap_or_default().to_zoned_datetime(jiff::tz::TimeZone::system())
 }
 
 pub fn format_time(ms: u64, now_ms: u64) -> String {

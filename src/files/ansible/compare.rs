@@ -59,11 +59,12 @@ pub fn add_to(environment: &mut Environment<'static>) {
 
 /// Evaluates `a < b <= c`. `rest` has an operator and an operand in turn.
 fn compare_chain(state: &State, mut left: Value, rest: Rest<Value>) -> Result<bool, Error> {
-    for pair in rest.chunks_exact(2) {
-        if !compare(state, &left, Operator::named(pair[0].as_str().unwrap_or_default())?, &pair[1])? {
+    let (pairs, _) = rest.as_chunks();
+    for [operator, right] in pairs {
+        if !compare(state, &left, Operator::named(operator.as_str().unwrap_or_default())?, right)? {
             return Ok(false);
         }
-        left = pair[1].clone();
+        left = right.clone();
     }
     Ok(true)
 }

@@ -395,11 +395,11 @@ mod tests {
     fn the_floor_reply_is_compatible_with_the_last_release() {
         let floor = Some(AckedLogPosition::default());
         for (floor, had_recent_quorum) in [(floor, true), (floor, false), (None, false)] {
-            let reply = postcard::to_stdvec(&(floor, had_recent_quorum)).expect("encodes");
-            assert_eq!(postcard::to_stdvec(&AckedPositionReply { floor, had_recent_quorum }).expect("encodes"), reply);
+            let reply = postcard::to_vec(&(floor, had_recent_quorum)).expect("encodes");
+            assert_eq!(postcard::to_vec(&AckedPositionReply { floor, had_recent_quorum }).expect("encodes"), reply);
             assert_eq!(decode_acked_position_reply(&reply), Some(AckedPositionReply { floor, had_recent_quorum }));
             assert_eq!(postcard::from_bytes(&reply), Ok(floor), "as the last release reads it");
-            let reply = postcard::to_stdvec(&floor).expect("encodes");
+            let reply = postcard::to_vec(&floor).expect("encodes");
             assert_eq!(
                 decode_acked_position_reply(&reply),
                 Some(AckedPositionReply { floor, had_recent_quorum: true }),

@@ -21,11 +21,11 @@ use crate::elections::latency::LatencyTracker;
 use crate::error::LogError;
 use crate::floors::{AckedLogPositions, AckedPositionTracker};
 use crate::raft::LogIdentity;
-use crate::types::{LogId, RaftEntry, Vote};
+use crate::types::{EncodeError, LogId, RaftEntry, Vote};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use openraft::RaftLogId as _;
 use record::{decode_record, encode_record};
-use redb::{Database, Durability, ReadableDatabase as _, TableDefinition};
+use redb::{Database, Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use reserve::DiskReserve;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -102,7 +102,7 @@ pub(super) struct EncodedEntry {
 }
 
 impl EncodedEntry {
-    pub(super) fn encode(entry: &RaftEntry) -> Result<Self, postcard::Error> {
+    pub(super) fn encode(entry: &RaftEntry) -> Result<Self, EncodeError> {
         let index = entry.get_log_id().index;
         Ok(Self { index, bytes: encode_record(&index.to_be_bytes(), entry)? })
     }
@@ -199,7 +199,7 @@ impl LogFile {
         purged: Option<LogId>,
         next_identity: Option<&LogIdentity>,
     ) -> Result<Vec<EncodedEntry>, LogError> {
-        let encoded_entries: Result<Vec<EncodedEntry>, postcard::Error> =
+        let encoded_entries: Result<Vec<EncodedEntry>, EncodeError> =
             entries.iter().map(EncodedEntry::encode).collect();
         let encoded_entries = encoded_entries
             .map_err(|error| LogError::Io { path: self.path.clone(), text: format!("cannot encode: {error}") })?;

@@ -1,6 +1,6 @@
 //! The bytes of one record in the log file: a format byte, a checksum over key and payload, and the payload.
 
-use crate::types::short_digest;
+use crate::types::{DecodeError, EncodeError, short_digest};
 use serde::{Deserialize, Serialize};
 
 /// The first byte of every record: its format.
@@ -9,8 +9,8 @@ const RECORD_FORMAT: u8 = 1;
 const CHECKSUM_BYTES: usize = 8;
 
 /// Encodes a record: format byte, checksum over key and payload, payload.
-pub(super) fn encode_record<T: Serialize>(key: &[u8], value: &T) -> Result<Vec<u8>, postcard::Error> {
-    let payload = postcard::to_stdvec(value)?;
+pub(super) fn encode_record<T: Serialize>(key: &[u8], value: &T) -> Result<Vec<u8>, EncodeError> {
+    let payload = postcard::to_vec(value)?;
     let mut record = Vec::with_capacity(1 + CHECKSUM_BYTES + payload.len());
     record.push(RECORD_FORMAT);
     record.extend_from_slice(&checksum(key, &payload));
@@ -30,7 +30,7 @@ pub(super) enum RecordError {
     #[error("its checksum does not match")]
     WrongChecksum,
     #[error(transparent)]
-    Payload(#[from] postcard::Error),
+    Payload(#[from] DecodeError),
 }
 
 pub(super) fn decode_record<T: for<'de> Deserialize<'de>>(key: &[u8], record: &[u8]) -> Result<T, RecordError> {

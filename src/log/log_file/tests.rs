@@ -35,7 +35,7 @@ fn records_of_every_format_so_far_are_read() {
             .collect();
         let decoded_value: RaftEntry = decode_record(&index.to_be_bytes(), &bytes).expect("reads");
         assert_eq!(decoded_value.log_id, expected.log_id);
-        assert_eq!(postcard::to_stdvec(&decoded_value.payload), postcard::to_stdvec(&expected.payload));
+        assert_eq!(postcard::to_vec(&decoded_value.payload), postcard::to_vec(&expected.payload));
     }
 }
 

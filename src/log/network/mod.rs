@@ -12,7 +12,7 @@ pub(crate) mod runtime;
 use super::admission::RaftParticipationGate;
 use super::error::RaftRequestError;
 use super::raft::{LogConfig, LogIdentity};
-use super::types::{LogId, RaftNode, SerdeBytes, Snapshot, SnapshotMeta, TypeConfig, Vote, short_digest};
+use super::types::{EncodeError, LogId, RaftNode, SerdeBytes, Snapshot, SnapshotMeta, TypeConfig, Vote, short_digest};
 use crate::elections::latency::LatencyTracker;
 use crate::floors::{AckedLogPosition, AckedLogPositions};
 use crate::validate::check_one_leader_per_term;
@@ -172,11 +172,12 @@ impl RaftRequestCodec {
         frame.first() == Some(&SOLE_VOTER_FRAME_FORMAT) && frame[1..].starts_with(&self.0)
     }
 
-    pub(super) fn frame<T: Serialize>(self, floors: &AckedLogPositions, request: &T) -> Result<Bytes, postcard::Error> {
-        let mut header = Vec::with_capacity(256);
-        header.push(FRAME_FORMAT);
-        header.extend_from_slice(&self.0);
-        postcard::to_extend(&(floors, request), header).map(Bytes::from)
+    pub(super) fn frame<T: Serialize>(self, floors: &AckedLogPositions, request: &T) -> Result<Bytes, EncodeError> {
+        let mut frame = Vec::with_capacity(256);
+        frame.push(FRAME_FORMAT);
+        frame.extend_from_slice(&self.0);
+        postcard::to_extend(&(floors, request), &mut frame)?;
+        Ok(Bytes::from(frame))
     }
 
     pub(super) fn unframe<T: for<'de> Deserialize<'de>>(

@@ -114,31 +114,32 @@ impl MemoryBackend {
 }
 
 impl StorageBackend for MemoryBackend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.0.lock().expect("lock").bytes.len() as u64)
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let mut state = self.0.lock().expect("lock");
         let read_number = state.read_count;
         state.read_count += 1;
         if state.failing_reads.as_ref().is_some_and(|reads| reads.contains(&read_number)) {
-            return Err(io::Error::from_raw_os_error(EIO));
+            return Err(io::Error::from_raw_os_error(EIO).into());
         }
         let start = usize::try_from(offset).expect("fits");
-        let stored_bytes = state.bytes.get(start..start + out.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let stored_bytes =
+            state.bytes.get(start..start + out.len()).ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?;
         out.copy_from_slice(stored_bytes);
         Ok(())
     }
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.apply(DiskOp::SetLen(len))
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.apply(DiskOp::SetLen(len))?)
     }
-    fn sync_data(&self) -> io::Result<()> {
-        self.apply(DiskOp::Sync)
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.apply(DiskOp::Sync)?)
     }
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.apply(DiskOp::Write(offset, data.to_vec()))
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.apply(DiskOp::Write(offset, data.to_vec()))?)
     }
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         Ok(())
     }
     fn try_lock_range(&self, _: Bound<u64>, _: Bound<u64>) -> Result<bool, BackendError> {
@@ -201,7 +202,7 @@ fn content_of_backend(dir: &Path, backend: &MemoryBackend) -> Result<LogContent,
         return Ok(LogContent { is_halted_permanently: true, ..LogContent::default() });
     }
     let entries = log_file.read(0..=u64::MAX)?;
-    let encode_entry = |entry: &RaftEntry| postcard::to_stdvec(entry).expect("encodes");
+    let encode_entry = |entry: &RaftEntry| postcard::to_vec(entry).expect("encodes");
     Ok(LogContent {
         is_halted_permanently: false,
         generation: identity.generation,

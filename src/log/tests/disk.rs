@@ -173,25 +173,25 @@ impl FillableDisk {
 }
 
 impl StorageBackend for FillableDisk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)
     }
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.check_space()?;
         self.file.set_len(len)
     }
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.check_space()?;
         self.file.sync_data()
     }
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.check_space()?;
         self.file.write(offset, data)
     }
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
@@ -216,7 +216,7 @@ async fn a_full_disk_stops_acknowledging_for_good_and_loses_nothing() {
     let backend_is_full = is_full.clone();
     let (log_file, loaded_log) = LogFile::open_with(dir.path(), &identity("n1"), move |builder, path| {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        builder.create_with_backend(FillableDisk { file: FileBackend::new(file)?, is_full: backend_is_full })
+        builder.create_with_backend(FillableDisk { file: FileBackend::new(file), is_full: backend_is_full })
     })
     .expect("opens");
     let mut store = RaftLogStore::from_file(log_file, loaded_log, &halt).expect("starts");

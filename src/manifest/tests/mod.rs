@@ -26,6 +26,16 @@ fn load_text(text: &str) -> LoadedManifests {
     load(&[file("a.yaml", text)], &AgentCatalogue::default())
 }
 
+/// YAML forbids these, but released versions read them, so the parser must go on doing so.
+#[test]
+fn lax_yaml_that_earlier_releases_read_is_still_read() {
+    for text in ["args:\n  - \"one\n  two\"\n", "args: [echo, >out]\n", "args: [ls, |, wc]\n", "# \u{fffe}\na: b\n"] {
+        let source = file("a.yaml", text);
+        let documents = yaml::parser::parse_ignoring_errors(&source);
+        assert!(matches!(documents.as_slice(), [document] if !document.has_errors), "{text}");
+    }
+}
+
 #[test]
 fn the_times_of_a_watchdog_grow_with_suspect_after_unless_they_are_written() {
     let times_ms = |settings: &str| {

@@ -162,15 +162,10 @@ struct YamlTreeBuilder<'a> {
     /// syntax error.
     line_offset: u32,
     open_collections: Vec<OpenCollection>,
-    /// The anchored nodes, by the parser's anchor ID. Anchors of earlier documents stay here, although an alias to one
-    /// of them is an error.
+    /// The anchored nodes of the current document, by the parser's anchor ID.
     anchors: BTreeMap<usize, YamlNode>,
-    /// The lowest anchor ID of the current document. Lower IDs belong to earlier documents.
-    current_document_first_anchor_id: usize,
     /// The estimated memory that the copies for anchors and aliases in this file have used so far.
     alias_expansion_bytes: usize,
-    /// How many aliases of the file name an anchor of another document.
-    cross_document_alias_count: usize,
     has_errors: bool,
     root: Option<YamlNode>,
     last_event_span: SourceSpan,
@@ -189,9 +184,7 @@ impl<'a> YamlTreeBuilder<'a> {
             line_offset: 0,
             open_collections: Vec::new(),
             anchors: BTreeMap::new(),
-            current_document_first_anchor_id: 0,
             alias_expansion_bytes: 0,
-            cross_document_alias_count: 0,
             has_errors: false,
             root: None,
             last_event_span: SourceSpan::default(),
@@ -200,13 +193,12 @@ impl<'a> YamlTreeBuilder<'a> {
         }
     }
 
-    /// Creates a builder for the rest of the file, after the first `line_offset` lines. The counters for the alias
-    /// limits carry over.
+    /// Creates a builder for the rest of the file, after the first `line_offset` lines. The memory used for aliases
+    /// carries over.
     fn restart_after_lines(self, line_offset: u32) -> Self {
         Self {
             line_offset,
             alias_expansion_bytes: self.alias_expansion_bytes,
-            cross_document_alias_count: self.cross_document_alias_count,
             ..Self::new(self.file, self.text, self.has_masked_surrogates)
         }
     }
@@ -312,8 +304,7 @@ impl<'a> YamlTreeBuilder<'a> {
         let event_span = self.last_event_span;
         match parser_event {
             Event::DocumentStart(_) => {
-                self.current_document_first_anchor_id =
-                    self.anchors.last_key_value().map_or(0, |(anchor_id, _)| anchor_id + 1);
+                self.anchors.clear();
                 self.has_errors = false;
             }
             Event::Scalar(text, style, anchor_id, tag) => {
@@ -406,27 +397,6 @@ impl<'a> YamlTreeBuilder<'a> {
             self.add_node(null_node(self.last_event_span), 0, report);
             return;
         };
-        if anchor_id < self.current_document_first_anchor_id {
-            // The anchor is in an earlier document, which is an error. Still expand the alias, so that the field is not
-            // also reported as missing.
-            self.has_errors = true;
-            self.cross_document_alias_count += 1;
-            let line = self.last_event_span.line as usize;
-            let column = self.last_event_span.column as usize - 1;
-            // Each diagnosis searches the whole file for the anchor, so only the first few aliases are diagnosed.
-            if self.cross_document_alias_count <= MAX_SYNTAX_ERRORS {
-                match syntax_errors::diagnose_alias(self.text, line, column) {
-                    Some(mistake) => self.report_mistake(mistake, report),
-                    None => report.add(
-                        Code::Syntax,
-                        self.file,
-                        self.last_event_span,
-                        "this alias refers to an anchor in another document",
-                        None,
-                    ),
-                }
-            }
-        }
         let size_bytes = estimated_bytes(anchored_node);
         let depth = nesting_depth(anchored_node);
         // The expanded alias must also stay within the nesting limit.

@@ -104,12 +104,6 @@ impl ParserErrorKind {
     }
 }
 
-/// Explains why the YAML alias at this position has no anchor. Returns `None` if its document does define the anchor
-/// earlier, which means that the alias is inside the anchored value.
-pub fn diagnose_alias(text: &str, line: usize, column: usize) -> Option<SyntaxMistake> {
-    SourceLines { lines: text.lines().collect() }.diagnose_unknown_alias(line.max(1) - 1, column)
-}
-
 struct SourceLines<'a> {
     lines: Vec<&'a str>,
 }

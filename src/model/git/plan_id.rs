@@ -183,7 +183,7 @@ fn serialize_manifests(spec: &Spec) -> Vec<u8> {
 }
 
 fn append(bytes: &mut Vec<u8>, value: &impl serde::Serialize) {
-    bytes.extend(postcard::to_stdvec(value).expect("plain data always serialises"));
+    bytes.extend(postcard::to_vec(value).expect("plain data always serialises"));
 }
 
 fn short_digest(bytes: &[u8]) -> ShortDigest {

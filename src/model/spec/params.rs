@@ -150,6 +150,6 @@ mod tests {
         let strings = BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())]);
         let params = Params::from(&strings);
         assert_eq!(serde_json::to_vec(&params).unwrap(), serde_json::to_vec(&strings).unwrap());
-        assert_eq!(postcard::to_stdvec(&params).unwrap(), postcard::to_stdvec(&strings).unwrap());
+        assert_eq!(postcard::to_vec(&params).unwrap(), postcard::to_vec(&strings).unwrap());
     }
 }

@@ -80,7 +80,7 @@ impl Resource {
     /// The digest of the agent and its parameters. If it changes, the running instance counts as another service and
     /// must be restarted.
     pub fn identity_digest(&self) -> Digest {
-        Digest::of(&postcard::to_stdvec(&(&self.agent, &self.params)).expect("strings and maps always serialise"))
+        Digest::of(&postcard::to_vec(&(&self.agent, &self.params)).expect("strings and maps always serialise"))
     }
 
     /// Creates a resource with this agent and the default settings for a cluster with fencing.

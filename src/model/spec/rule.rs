@@ -138,7 +138,7 @@ impl Field {
         }
     }
 
-    fn value_at(self, now: &jiff::Zoned) -> i64 {
+    fn value_at(self, now: &jiff::ZonedDateTime) -> i64 {
         match self {
             Self::Seconds => now.second().into(),
             Self::Minutes => now.minute().into(),
@@ -202,7 +202,7 @@ impl Rule {
             Self::Before(time) => now < time.0,
             Self::Calendar(fields) => {
                 let Ok(now) = jiff::Timestamp::from_second(now) else { return false };
-                let now = now.to_zoned(TimeZone::UTC);
+                let now = now.to_zoned_datetime(TimeZone::UTC);
                 fields.iter().all(|(field, range)| {
                     let value = field.value_at(&now);
                     range.from.is_none_or(|from| value >= from.into()) && range.to.is_none_or(|to| value <= to.into())

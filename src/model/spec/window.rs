@@ -9,7 +9,7 @@
 use crate::{ParseError, ParseErrorKind};
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, ToSpan, Zoned};
+use jiff::{Timestamp, ToSpan, ZonedDateTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -44,7 +44,7 @@ pub struct ChangeWindow {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoChangeWindowOpen {
     /// When the next window opens. None: no window opens in the next days, or its time zone is unknown.
-    pub next_opening: Option<Zoned>,
+    pub next_opening: Option<ZonedDateTime>,
 }
 
 /// Reads `22:00` as minutes since midnight.
@@ -81,7 +81,10 @@ impl ChangeWindow {
             return Ok(());
         }
         Err(NoChangeWindowOpen {
-            next_opening: windows.iter().filter_map(|window| window.next_opening(now)).min_by_key(Zoned::timestamp),
+            next_opening: windows
+                .iter()
+                .filter_map(|window| window.next_opening(now))
+                .min_by_key(ZonedDateTime::timestamp),
         })
     }
 
@@ -90,7 +93,7 @@ impl ChangeWindow {
         self.open_periods(now, -1, 0).any(|(from, to)| from.timestamp() <= now && now < to.timestamp())
     }
 
-    fn next_opening(&self, now: Timestamp) -> Option<Zoned> {
+    fn next_opening(&self, now: Timestamp) -> Option<ZonedDateTime> {
         self.open_periods(now, 0, SEARCH_AHEAD_DAYS).map(|(from, _)| from).find(|from| from.timestamp() > now)
     }
 
@@ -101,9 +104,9 @@ impl ChangeWindow {
         now: Timestamp,
         first_day_offset: i64,
         last_day_offset: i64,
-    ) -> impl Iterator<Item = (Zoned, Zoned)> {
+    ) -> impl Iterator<Item = (ZonedDateTime, ZonedDateTime)> {
         let zone = TimeZone::get(&self.zone).ok();
-        let today = zone.as_ref().map(|zone| now.to_zoned(zone.clone()).date());
+        let today = zone.as_ref().map(|zone| now.to_zoned_datetime(zone.clone()).date());
         (first_day_offset..=last_day_offset).filter_map(move |day_offset| {
             let day = today?.checked_add(day_offset.days()).ok()?;
             self.period_on(day, zone.as_ref()?)
@@ -111,13 +114,13 @@ impl ChangeWindow {
     }
 
     /// When the window opens on this day, and when it closes. Returns `None` if it does not open.
-    fn period_on(&self, day: Date, zone: &TimeZone) -> Option<(Zoned, Zoned)> {
+    fn period_on(&self, day: Date, zone: &TimeZone) -> Option<(ZonedDateTime, ZonedDateTime)> {
         if !self.days.is_empty() && !self.days.contains(&weekday(day)) {
             return None;
         }
         let closing_day = if self.to > self.from { day } else { day.tomorrow().ok()? };
-        let opens_at = day.to_datetime(time_of_day(self.from)).to_zoned(zone.clone()).ok()?;
-        let closes_at = closing_day.to_datetime(time_of_day(self.to)).to_zoned(zone.clone()).ok()?;
+        let opens_at = day.to_datetime(time_of_day(self.from)).to_zoned_datetime(zone.clone()).ok()?;
+        let closes_at = closing_day.to_datetime(time_of_day(self.to)).to_zoned_datetime(zone.clone()).ok()?;
         Some((opens_at, closes_at))
     }
 }

@@ -198,7 +198,7 @@ fn read_date_spec(element: XmlElement<'_>) -> Option<BTreeMap<Field, CalendarRan
 /// result is out of range.
 fn add_duration(start_secs: i64, element: XmlElement<'_>) -> Option<i64> {
     let span = read_duration(element).ok()?;
-    let start_time = jiff::Timestamp::from_second(start_secs).ok()?.to_zoned(jiff::tz::TimeZone::UTC);
+    let start_time = jiff::Timestamp::from_second(start_secs).ok()?.to_zoned_datetime(jiff::tz::TimeZone::UTC);
     Some(start_time.checked_add(span).ok()?.timestamp().as_second())
 }
 

@@ -330,7 +330,7 @@ fn params_digest<'p>(params: impl Iterator<Item = (&'p str, &'p str)>) -> String
         text.push('"');
     }
     text.push_str("/>\n");
-    format!("{:x}", md5::Md5::digest(text.as_bytes()))
+    format!("{:032x}", u128::from_be_bytes(md5::Md5::digest(text.as_bytes()).into()))
 }
 
 impl<'a> OperationHistorySummary<'a> {

@@ -253,16 +253,17 @@ impl<'a> XmlTree<'a> {
             let QName(key) = attribute.key;
             let key_len = u16::try_from(key.len()).map_err(|_| XmlErrorKind::AttributeNameTooLong)?;
             let mut attr = XmlAttribute {
-                key_offset: self.byte_offset_in_text(key),
+                key_offset: self.byte_offset_in_text(key.as_bytes()),
                 key_len,
-                name_hash: hash_attr_name(key),
-                is_escaped: attribute.value.contains(&b'&'),
-                value_offset: self.byte_offset_in_text(&attribute.value),
+                name_hash: hash_attr_name(key.as_bytes()),
+                is_escaped: attribute.value.contains('&'),
+                value_offset: self.byte_offset_in_text(attribute.value.as_bytes()),
                 value_len: attribute.value.len() as u32,
             };
             if attr.is_escaped {
                 attr.value_offset = self.unescaped_values.len() as u32;
-                self.unescaped_values.push(attribute.unescape_value().map_err(XmlErrorKind::syntax)?.into_owned());
+                self.unescaped_values
+                    .push(quick_xml::escape::unescape(&attribute.value).map_err(XmlErrorKind::syntax)?.into_owned());
             }
             self.attrs.push(attr);
         }

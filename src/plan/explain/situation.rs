@@ -20,5 +20,5 @@ pub fn situation(state: &State) -> Vec<u8> {
     let failed_keys: Vec<&ClaimKey> =
         state.history.iter().filter(|(_, record)| record.fail_count > 0).map(|(key, _)| key).collect();
     let summary = (nodes, claims, overrides, failed_keys, &state.halted, &state.tickets);
-    postcard::to_stdvec(&summary).expect("plain data always serialises")
+    postcard::to_vec(&summary).expect("plain data always serialises")
 }

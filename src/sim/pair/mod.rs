@@ -132,8 +132,8 @@ impl Sim {
         let daemon = self.hosts[host].daemon.as_ref()?;
         let stored_len = if self.log.leader == Some(host) { self.log.entries.len() } else { self.log.synced_len[host] };
         let mut entries: Vec<(LogIndex, &Entry)> = Vec::new();
-        for position in daemon.state_index..stored_len {
-            entries.push((LogIndex(position as u64 + 1), &self.log.entries[position].entry));
+        for (position, stored) in self.log.entries.iter().enumerate().take(stored_len).skip(daemon.state_index) {
+            entries.push((LogIndex(position as u64 + 1), &stored.entry));
         }
         let masks = self.voter_masks(stored_len);
         let voter_sets = masks.iter().map(|mask| self.names_in(*mask).into_iter().collect());

@@ -161,9 +161,20 @@ fn an_unreadable_repository_is_reported_with_its_cause() {
     );
     git(&path_of("partial"), &["fetch", "--quiet", "--refetch", "--no-filter"]);
     assert!(repo.read_files(&head_commit, "", Default::default()).is_ok(), "the hint does not help");
+}
 
-    git(&path_of("partial"), &["config", "extensions.refStorage", "reftable"]);
-    assert_unreadable(discover_repo("partial").unwrap_err(), UnreadableRepoCause::Reftable);
+#[test]
+fn a_working_tree_in_the_reftable_format_is_read() {
+    // The git of Debian 12 cannot create one.
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = git2::RepositoryInitOptions::new();
+    let git = git2::Repository::init_opts(dir.path(), options.ref_format(git2::RefFormat::Reftable)).unwrap();
+    let author = git2::Signature::new("Ada", "ada@example.org", &git2::Time::new(0, 0)).unwrap();
+    let tree = git.find_tree(git.treebuilder(None).unwrap().write().unwrap()).unwrap();
+    let commit = git.commit(Some("HEAD"), &author, &author, "first", &tree, &[]).unwrap();
+
+    let repo = super::super::PathInWorkingTree::discover(dir.path()).unwrap().repo;
+    assert_eq!(repo.resolve("HEAD").unwrap().to_string(), commit.to_string());
 }
 
 #[test]

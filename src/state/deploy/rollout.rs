@@ -167,10 +167,10 @@ impl Rollout {
 /// A digest of what manifests mean. It does not depend on the files and lines in which they are written.
 pub fn semantic_digest(spec: &Spec) -> Digest {
     let without_origins = Spec { origins: BTreeMap::new(), ..spec.clone() };
-    let mut bytes = postcard::to_stdvec(&without_origins).expect("plain data always serialises");
+    let mut bytes = postcard::to_vec(&without_origins).expect("plain data always serialises");
     let sections = JsonSections::from_spec(spec);
     if !sections.is_empty() {
-        bytes = postcard::to_extend(&sections, bytes).expect("plain data always serialises");
+        postcard::to_extend(&sections, &mut bytes).expect("plain data always serialises");
     }
     Digest::of(&bytes)
 }

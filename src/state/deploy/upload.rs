@@ -37,14 +37,14 @@ const MAX_SPEC_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The bytes of a spec, with all its fields.
 pub fn encode_spec(spec: &Spec) -> Vec<u8> {
-    let mut spec_bytes = postcard::to_stdvec(spec).expect("plain data always serialises");
+    let mut spec_bytes = postcard::to_vec(spec).expect("plain data always serialises");
     // Agent metadata and newer fields are appended after the encoded spec, where older hafen versions ignore them.
     let sections = JsonSections::from_spec(spec);
     if !spec.agents.is_empty() || !sections.is_empty() {
-        spec_bytes = postcard::to_extend(&spec.agents, spec_bytes).expect("plain data always serialises");
+        postcard::to_extend(&spec.agents, &mut spec_bytes).expect("plain data always serialises");
     }
     if !sections.is_empty() {
-        spec_bytes = postcard::to_extend(&sections, spec_bytes).expect("plain data always serialises");
+        postcard::to_extend(&sections, &mut spec_bytes).expect("plain data always serialises");
     }
     spec_bytes
 }

@@ -151,9 +151,10 @@ fn encode_with_format(format: u8, value: &impl Serialize) -> Vec<u8> {
     append(vec![format], value)
 }
 
-fn append(bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
+fn append(mut bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
     // Appending to a vector cannot fail, and all stored types can be serialised.
-    postcard::to_extend(value, bytes).expect("plain data always serialises")
+    postcard::to_extend(value, &mut bytes).expect("plain data always serialises");
+    bytes
 }
 
 fn split_format_byte(bytes: &[u8]) -> Result<(u8, &[u8]), SnapshotError> {

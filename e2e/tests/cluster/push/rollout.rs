@@ -103,7 +103,7 @@ fn a_commit_that_is_not_healthy_in_time_is_returned_from_and_must_be_fixed() {
 #[test]
 fn suspended_or_outside_of_its_windows_no_commit_disturbs_anything() {
     // A change window that opens three days from now, so it is closed during the test.
-    let day = (jiff::Zoned::now() + jiff::ToSpan::days(3)).strftime("%a").to_string();
+    let day = (jiff::ZonedDateTime::now() + jiff::ToSpan::days(3)).strftime("%a").to_string();
     let closed_window = &format!("changeWindows: [{{ days: [{day}], from: \"00:00\", to: \"00:01\" }}]");
     let cluster = Cluster::with(3, &manifests_with(closed_window, "/run/d0"));
     let lab = &cluster.lab;

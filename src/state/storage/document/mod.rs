@@ -405,7 +405,7 @@ impl State {
 
     /// Stores a definition under its digest.
     pub fn store_definition(&mut self, definition: InstanceDefinition) -> Digest {
-        let bytes = postcard::to_stdvec(&definition).expect("plain data always serialises");
+        let bytes = postcard::to_vec(&definition).expect("plain data always serialises");
         let digest = Digest::of(&bytes);
         self.definitions.entry(digest).or_insert_with(|| Arc::new(definition));
         digest

@@ -259,7 +259,7 @@ mod tests {
             "db".into(),
             MonitorDepths { monitor: Some(0), monitor_promoted: None, deep_monitor: Some(deep_monitor) },
         );
-        let mut decoded_spec: Spec = postcard::from_bytes(&postcard::to_stdvec(&spec).unwrap()).unwrap();
+        let mut decoded_spec: Spec = postcard::from_bytes(&postcard::to_vec(&spec).unwrap()).unwrap();
         JsonSections::from_spec(&spec).restore_into_spec(&mut decoded_spec).unwrap();
         assert_eq!(decoded_spec, spec);
         clear_unsupported_fields(&mut spec, Feature::Sections.level() - 1);
