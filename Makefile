@@ -141,6 +141,7 @@ vm-test: deb ## the package on three Debian machines with systemd, DRBD and Mari
 watchdog-test: build-release ## takeover from a virtual machine whose only fencing is its watchdog (CASES=frozen; as root, a quarter of an hour; apt installs qemu)
 	@./e2e/vm/watchdog.sh $(CASE_LIST)
 	@$(if $(CASES),:,WATCHDOG=softdog ./e2e/vm/watchdog.sh frozen)
+	@$(if $(CASES),:,WATCHDOG=ipmi_watchdog ./e2e/vm/watchdog.sh frozen)
 	@$(if $(CASES),:,PAIR=1 ./e2e/vm/watchdog.sh link cut frozen fenced hangs)
 
 fuzz: ## feed the parsers what nobody would write: SECONDS=180 for each target (not part of test)

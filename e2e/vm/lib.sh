@@ -31,8 +31,9 @@ vm_payload() {
     rm -rf "$RUN/payload"
 }
 
-# vm_start I KIND [fresh]: starts machine I, with `systemd`, or without it: with the watchdog `i6300esb` or `softdog`, or
-# as a host of `xen`. `fresh` forgets what its disks held. /dev/vdc is its own, and /dev/vdd is $RUN/shared if that exists.
+# vm_start I KIND [fresh]: starts machine I, with `systemd`, or without it: with the watchdog `i6300esb`, `softdog` or
+# `ipmi_watchdog`, or as a host of `xen`. `fresh` forgets what its disks held. /dev/vdc is its own, and /dev/vdd is
+# $RUN/shared if that exists.
 vm_start() {
     local i=$1 r=$RUN/n$1 options=(-no-reboot) cpu=Nehalem boot="VM_INIT=/usr/local/sbin/vm-init vm.watchdog=$2"
     local card=virtio-net-pci drives=("$r.img,format=qcow2" "$RUN/payload.ext4,format=raw,file.locking=off" "$r.data,format=raw") n
@@ -45,6 +46,11 @@ vm_start() {
     i6300esb) options+=(-device i6300esb -action watchdog=poweroff) ;;
     # A timer of a guest's kernel is refused as evidence. This guest says that it is none, and nobody pauses it.
     softdog) cpu=Nehalem,-hypervisor ;;
+    # The driver is loaded with a pretimeout, as `hpwdt` is by default.
+    ipmi_watchdog)
+        options+=(-device "ipmi-bmc-sim,id=bmc" -device "isa-ipmi-kcs,bmc=bmc")
+        boot="vm.watchdog=ipmi_si $boot ipmi_watchdog.pretimeout=1"
+        ;;
     # The first domain of Xen cannot use virtio.
     xen) cpu=qemu64,+svm,+npt card=e1000 boot=VM_INIT=/usr/local/sbin/vm-init ;;
     esac

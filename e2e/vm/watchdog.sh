@@ -13,7 +13,8 @@
 #   hangs   its network is cut, and a stop hangs: its watchdog ends it (the last: the service would not move back)
 # With PAIR=1 only n1 and n3 run, as a pair with a shared disk. The bar is then 29 s, because the tie comes first.
 #   link    only in a pair: the link to n1 is cut; the machine wins the disk, which renews its lease, and it serves on
-# usage: watchdog.sh [link|cut|stopped|frozen|fenced|hangs]...    HAFEN=program (target/release/hafen)   WATCHDOG=i6300esb|softdog   PAIR=1
+# usage: watchdog.sh [link|cut|stopped|frozen|fenced|hangs]...    HAFEN=program (target/release/hafen)   PAIR=1
+#        WATCHDOG=i6300esb|softdog|ipmi_watchdog
 set -u
 cd "$(dirname "$0")" || exit 1
 ./image.sh || exit 1
@@ -25,6 +26,8 @@ if [ -n "${PAIR:-}" ]; then
 else
     JOINING=(2 4 3) BAR=${BAR:-22} ROLE=Agent PAIR_FIELD=
 fi
+DEVICE=/dev/watchdog0
+[ "$WATCHDOG" != ipmi_watchdog ] || DEVICE=/dev/watchdog
 CASES=("$@")
 [ ${#CASES[@]} -gt 0 ] || CASES=(cut stopped frozen fenced hangs)
 FAILED=0
@@ -48,7 +51,7 @@ spec:
 apiVersion: hafen/v1alpha1
 kind: FencingDevice
 metadata: { name: dog }
-spec: { agent: watchdog, params: { device: /dev/watchdog0 } }
+spec: { agent: watchdog, params: { device: $DEVICE } }
 ---
 # Never the one of the machine that runs this test.
 apiVersion: hafen/v1alpha1
@@ -187,6 +190,8 @@ online() { [ "$(on 1 'hafen status -o json' | tr -d ' \n' | grep -o '"membership
 answers() { on 1 'hafen status -o json' | tr -d ' \n' | grep -q '"leader":"n'; }
 at_home() { [ "$(holder)" = 3 ]; }
 
+pretimeout() { on 3 'cat /sys/module/ipmi_watchdog/parameters/pretimeout'; }
+
 logs() {
     echo "--- n1"
     tail -40 "$RUN/p1.log"
@@ -207,6 +212,7 @@ agent 1
 wait_for 60 "n1 leads" answers || { logs; exit 1; }
 vm_wait 3 || exit 1
 say "the machine is up after $(since "$begun") s, with $WATCHDOG"
+[ "$WATCHDOG" != ipmi_watchdog ] || [ "$(pretimeout)" = 1 ] || fail "the driver has no pretimeout to switch off"
 for i in "${JOINING[@]}"; do
     token=$(on 1 'hafen token 2>/dev/null')
     on $i "for try in 1 2 3; do echo '$token' | hafen join - --name n$i --addresses $NET.$i && break; sleep 2; done" 2>&1
@@ -217,6 +223,7 @@ push 0
 wait_for 90 "the machine has armed its watchdog" armed || { logs; exit 1; }
 wait_for 60 "it has the address" at_home || { logs; exit 1; }
 on 1 'hafen events | grep -i watchdog'
+[ "$WATCHDOG" != ipmi_watchdog ] || [ "$(pretimeout)" = 0 ] || fail "the pretimeout is still set"
 
 # ---- losses --------------------------------------------------------------------------------------------------------
 # lose CASE: takes the active machine away, and times what follows.
