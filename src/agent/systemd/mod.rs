@@ -68,6 +68,8 @@ pub struct Systemd {
     /// Allows one `daemon-reload` at a time, because each one makes systemd read all units of the machine again.
     daemon_reload_lock: Mutex<DaemonReloadState>,
     unit_dir: PathBuf,
+    /// The time-out that a stop has if the manifest sets none.
+    default_stop_timeout: Duration,
 }
 
 /// How a running unit is made to read its files again.
@@ -82,12 +84,17 @@ type UnitActionResult = (ExecStatus, String);
 
 impl Systemd {
     pub fn new() -> Self {
-        Self { bus: Mutex::new(None), daemon_reload_lock: Mutex::default(), unit_dir: RUNTIME_UNIT_DIR.into() }
+        Self {
+            bus: Mutex::new(None),
+            daemon_reload_lock: Mutex::default(),
+            unit_dir: RUNTIME_UNIT_DIR.into(),
+            default_stop_timeout: OperationSettings::SYSTEMD_STOP_TIMEOUT,
+        }
     }
 
     /// The default time-out of a stop grows to that of its unit.
     async fn effective_timeout(&self, kind: ActionKind, unit: &str, timeout: Duration) -> Duration {
-        if kind == ActionKind::Stop && timeout == OperationSettings::SYSTEMD_STOP_TIMEOUT {
+        if kind == ActionKind::Stop && timeout == self.default_stop_timeout {
             return timeout.max(self.stop_timeout(unit).await);
         }
         timeout

@@ -20,7 +20,7 @@ fn as_root_real_units_run_on_a_lab_node() {
     fs::copy(std::env::current_exe().unwrap(), lab.shared().join("tests")).unwrap();
     let command = "/srv/shared/tests systemd::tests::a_real_unit --ignored --test-threads=1";
     let output = lab.node("n1").sh_for(command, Duration::from_secs(120)).ok();
-    assert!(output.contains("4 passed"), "{output}");
+    assert!(output.contains("5 passed"), "{output}");
 }
 
 fn assert_is_lab_node() {
@@ -131,4 +131,25 @@ async fn a_real_unit_is_not_explained_by_an_earlier_run() {
     assert!(std::process::Command::new("systemctl").args(["stop", unit]).status().unwrap().success());
     let (status, output) = run_action(ActionKind::Monitor).await;
     assert_eq!((status, output.contains("fatal error")), (ExecStatus::Exited(7), false), "{output}");
+}
+
+#[tokio::test]
+#[ignore = "run by `as_root_real_units_run_on_a_lab_node`"]
+async fn a_real_unit_has_its_own_timeout_for_an_interrupted_stop() {
+    assert_is_lab_node();
+    let unit = "hafen-test-slow-stop.service";
+    let stop_command = "until test -e /run/may-stop; do sleep 0.1; done";
+    let text =
+        format!("[Service]\nExecStart=/bin/sleep 1000\nExecStop=/bin/sh -c '{stop_command}'\nTimeoutStopSec=1h\n");
+    fs::write(Path::new(RUNTIME_UNIT_DIR).join(unit), text).unwrap();
+    let default_stop_timeout = Duration::from_millis(100);
+    let systemd = Systemd { default_stop_timeout, ..Systemd::new() };
+    assert_eq!(systemd.run_action(ActionKind::Start, unit, Duration::from_secs(20)).await.0, ExecStatus::Exited(0));
+    assert!(std::process::Command::new("systemctl").args(["stop", "--no-block", unit]).status().unwrap().success());
+
+    let mut wait = std::pin::pin!(systemd.wait_for_pending_job(ActionKind::Stop, unit, default_stop_timeout));
+    let early_end = tokio::time::timeout(default_stop_timeout * 10, &mut wait).await;
+    assert!(early_end.is_err(), "the wait ended while the unit was still stopping");
+    fs::write("/run/may-stop", "").unwrap();
+    tokio::time::timeout(Duration::from_secs(20), wait).await.expect("the wait ends with the stop");
 }
