@@ -99,15 +99,20 @@ impl Sim {
             if self.is_lost_for_long(spec, host) && self.needs_fencing_to_move(spec, name, key, claim) {
                 return Some(Excuse::LostNodeCannotBeFenced);
             }
-            // A push refuses a rename that would wait for this claim.
-            if self.is_lost_for_long(spec, host) && key.instance.resource != *name && self.operator.forces {
-                return Some(Excuse::Operator);
+            // A push refuses a rename that would wait for this claim, if the loss is known by then.
+            let is_renamed = key.instance.resource != *name;
+            if self.is_lost_for_long(spec, host) && is_renamed {
+                if self.operator.forces {
+                    return Some(Excuse::Operator);
+                }
+                if self.was_online_at_rename(key) {
+                    return Some(Excuse::LostNodeCannotBeFenced);
+                }
             }
             let is_exclusive = spec.stateless.contains(name) || self.needs_fencing_to_move(spec, name, key, claim);
             // Nor is a failed start retried on another node, while the log believes that this instance runs.
             let has_failed_start =
                 state.history.iter().any(|(key, it)| key.instance.resource == *name && it.start_failed);
-            let is_renamed = key.instance.resource != *name;
             if !self.can_run_agents(host) && (is_exclusive || has_failed_start || is_renamed) {
                 return Some(Excuse::AgentCannotBeRun);
             }
@@ -160,6 +165,18 @@ impl Sim {
             return Some(Excuse::LostNodeCannotBeFenced);
         }
         self.excuse_of_nodes(spec, name)
+    }
+
+    /// Whether the node of a claim was online when the name of that claim left git.
+    fn was_online_at_rename(&self, key: &ClaimKey) -> bool {
+        let mut was_online = false;
+        for state in self.states.iter().rev() {
+            if state.spec().is_none_or(|spec| spec.resources.contains_key(&key.instance.resource)) {
+                break;
+            }
+            was_online = state.is_online(&key.node);
+        }
+        was_online
     }
 
     fn waits_for_lost_host_until_upgrade(&self, spec: &Spec, name: &ResourceId) -> bool {
