@@ -200,6 +200,8 @@ pub enum Feature {
     AgentsNotRun,
     /// A commit that adds `promoteIf` or `sync` records the primary, even if that is lost or being demoted.
     CommitsRecordPrimaries,
+    /// A rollback ends the hold on the manifests to which it returns.
+    RollbackEndsHold,
 }
 
 impl Feature {
@@ -298,6 +300,7 @@ impl Feature {
             | Self::MigrationBesideWatchdog
             | Self::UnannouncedDaemonStops
             | Self::CommitsRecordPrimaries
+            | Self::RollbackEndsHold
             | Self::LostReplicasHoldNothingUp => 6,
         }
     }

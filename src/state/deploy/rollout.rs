@@ -428,6 +428,7 @@ impl State {
         let bad_revision = self.target.as_ref().ok_or_else(no_rollback_target_refusal)?.revision.clone();
         let last_good = self.last_good.clone().ok_or_else(no_rollback_target_refusal)?;
         let spec = self.last_good_spec().cloned().ok_or_else(no_rollback_target_refusal)?;
+        let good_digest = semantic_digest(&spec);
         let semantic_digest = semantic_digest(self.spec().ok_or_else(no_rollback_target_refusal)?);
         let git_tip = self.git_tip().cloned();
         self.rollout.remember_rolled_back(RolledBackRevision {
@@ -454,6 +455,10 @@ impl State {
         self.rollout.git_tip = git_tip;
         ctx.emit_event(EventKind::Target, None, None, text);
         self.update_commit_statuses(ctx, Some(&bad_revision));
+        // The bad commit may differ only in a comment. A hold would then refuse its revert, and the next rollback.
+        if self.has(Feature::RollbackEndsHold) {
+            self.rollout.rolled_back.retain(|hold| hold.semantic_digest != good_digest);
+        }
         Ok(())
     }
 

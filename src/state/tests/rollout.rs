@@ -93,6 +93,19 @@ fn rolled_back_manifests_are_refused_until_their_hold_is_released() {
 }
 
 #[test]
+fn the_manifests_to_which_a_rollback_returns_are_not_held() {
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    let moved_origin = Origin { file: "db.yaml".into(), line: 9, column: 1 };
+    fixture.manifests.spec.origins.insert(DocumentRef { kind: Kind::Resource, name: "db".to_owned() }, moved_origin);
+    fixture.push("comment");
+    fixture.apply_ok(Command::Rollback { from: revision("comment"), by: "ann".into(), reason: String::new() });
+    assert_eq!(fixture.state.rollout.rolled_back, []);
+    fixture.push("revert");
+    assert_eq!(fixture.target_revision(), "revert");
+}
+
+#[test]
 fn a_confirmed_commit_is_never_rolled_back_automatically() {
     let mut fixture = cluster_on_trial(ConfirmedBy::Operator);
     let operator_confirm = Command::Confirm { leader: None, revision: revision("2"), by: "ann".into() };
