@@ -191,8 +191,8 @@ pub enum Feature {
     LeasesFromVoters,
     /// A node that has a power switch may take part in a live migration although it has a watchdog too.
     MigrationBesideWatchdog,
-    /// A jump of the cluster's time does not shorten a maintenance.
-    MaintenanceOutlastsClockJump,
+    /// A jump of the cluster's time shortens neither a maintenance nor the trial of a commit.
+    DeadlinesOutlastClockJump,
     /// A daemon that may have been stopped in a maintenance without a quorum counts as stopped.
     UnannouncedDaemonStops,
     /// A replica is not promoted while its agent cannot be run. Its monitor reports when that changes. An earlier
@@ -296,7 +296,7 @@ impl Feature {
             | Self::EarlierProbes
             | Self::LeasesFromVoters
             | Self::LeasesWithoutReport
-            | Self::MaintenanceOutlastsClockJump
+            | Self::DeadlinesOutlastClockJump
             | Self::MigrationBesideWatchdog
             | Self::UnannouncedDaemonStops
             | Self::CommitsRecordPrimaries

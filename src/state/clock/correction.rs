@@ -47,19 +47,22 @@ impl State {
         if self.clock_set_back_ms > 0 && wall_ms.saturating_add(MAX_CLOCK_SKEW_MS) >= uncorrected_ms {
             self.correct_clock(uncorrected_ms.min(wall_ms).max(self.now_ms));
         }
-        if wall_ms > self.now_ms.saturating_add(MAX_CLOCK_ADVANCE_MS) && self.has(Feature::MaintenanceOutlastsClockJump)
-        {
-            self.postpone_ends_of_maintenances(ClockCorrection { from_ms: self.now_ms, to_ms: wall_ms });
+        if wall_ms > self.now_ms.saturating_add(MAX_CLOCK_ADVANCE_MS) && self.has(Feature::DeadlinesOutlastClockJump) {
+            self.postpone_deadlines(ClockCorrection { from_ms: self.now_ms, to_ms: wall_ms });
         }
         self.now_ms = self.now_ms.max(wall_ms);
     }
 
     /// A long jump may come from a wrong time server, and somebody may be restoring a service that hafen would start.
-    fn postpone_ends_of_maintenances(&mut self, jump: ClockCorrection) {
+    /// Even if the time has passed, there was no leader to confirm a commit in it.
+    fn postpone_deadlines(&mut self, jump: ClockCorrection) {
         for override_ in self.overrides.values_mut() {
             if let (OverrideKind::Maintenance, Some(expires_ms)) = (&override_.kind, &mut override_.expires_ms) {
                 jump.shift(expires_ms);
             }
+        }
+        if let Trial::On { until_ms, .. } = &mut self.rollout.trial {
+            jump.shift(until_ms);
         }
     }
 

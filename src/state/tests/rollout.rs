@@ -65,6 +65,18 @@ fn a_commit_not_confirmed_in_time_is_rolled_back_and_main_stays() {
 }
 
 #[test]
+fn a_jump_of_the_clock_at_an_election_does_not_count_against_a_commit() {
+    let mut fixture = cluster_on_trial(ConfirmedBy::Health);
+    fixture.advance_time(DEADLINE / 2);
+    fixture.apply_ok(Command::LeaderStart { node: "n2".into(), incarnation: incarnation("n2", 1, 1), term: 2 });
+    let wall_ms = fixture.state.now_ms + 6 * 3_600_000;
+    fixture.apply_ok(Command::Tick { leader: fixture.leader(), elapsed_ms: 0, wall_ms });
+    assert!(matches!(fixture.try_apply(fixture.overdue_command("2")), Err(Refusal::NotAllowed { .. })));
+    fixture.tick(DEADLINE.as_millis() as u64 / 2);
+    fixture.apply_ok(fixture.overdue_command("2"));
+}
+
+#[test]
 fn rolled_back_manifests_are_refused_until_their_hold_is_released() {
     let mut fixture = cluster_on_trial(ConfirmedBy::Health);
     fixture.advance_time(DEADLINE);
