@@ -66,6 +66,8 @@ pub struct Model {
     late_changes: BTreeSet<Service>,
     /// They ran on the lost node, or it has never probed them.
     awaiting_fencing: BTreeSet<Service>,
+    /// A plan has said that the backends are not updated, because the lost node may run all but one of them.
+    pub has_waiting_update: bool,
     /// The only copy of the database that is known to be current may be on the faulty node.
     lacks_replica: bool,
     /// The failures since the last cleanup.
@@ -91,6 +93,7 @@ impl Model {
             events_since_fault: Vec::new(),
             late_changes: BTreeSet::new(),
             awaiting_fencing: BTreeSet::new(),
+            has_waiting_update: false,
             lacks_replica: false,
             failure_counts: BTreeMap::new(),
         }

@@ -50,12 +50,13 @@ pub struct Plan {
     pub may_interrupt: BTreeSet<Service>,
     /// The process that answers is stopped.
     pub must_interrupt: BTreeSet<Service>,
+    pub has_waiting_update: bool,
 }
 
 impl Plan {
     /// Reads rows such as `2  restart  web  on n1`. The dry run of a command has no JSON.
     fn read(text: &str) -> Self {
-        let mut plan = Self::default();
+        let mut plan = Self { has_waiting_update: text.contains("the rolling update must wait"), ..Self::default() };
         for row in text.lines().skip_while(|line| *line != "actions").take_while(|line| !line.is_empty()) {
             let [_, action, object, ..] = Vec::from_iter(row.split_whitespace())[..] else { continue };
             let Some(service) = Service::of_resource(object) else { continue };

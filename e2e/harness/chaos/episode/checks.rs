@@ -46,6 +46,9 @@ impl Episode<'_> {
 
     fn is_as_expected(&self, service: Service) -> bool {
         match self.model.expectation(service) {
+            Expectation::Answers(_) if service == Service::Shop && self.model.has_waiting_update => {
+                matches!(self.response(service), Response::Version(_))
+            }
             Expectation::Answers(definition) => self.response(service) == Response::Version(definition.version),
             Expectation::Silent => self.response(service) == Response::None,
             Expectation::Excused => true,

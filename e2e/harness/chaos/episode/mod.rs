@@ -124,6 +124,8 @@ impl<'c> Episode<'c> {
         let mut may_interrupt = self.model.may_interrupt(event, &locations);
         let result = self.carry_out(event, &locations);
         may_interrupt.extend(self.model.may_interrupt(event, &locations));
+        self.model.has_waiting_update |= result.plan.as_ref().is_some_and(|plan| plan.has_waiting_update);
+        self.model.has_waiting_update &= self.model.unfenceable_node().is_some();
 
         let mut findings = Vec::from_iter(result.finding.clone());
         findings.extend(self.await_expectations(event));
