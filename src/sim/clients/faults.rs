@@ -159,7 +159,11 @@ impl Sim {
         if self.clients.hosts.get(&host).and_then(|host| host.unheard_at_ms).is_some_and(is_recent) {
             return true;
         }
-        self.may_election_end_leases()
+        let is_cut_from_leader = self
+            .log
+            .leader
+            .is_some_and(|leader| !self.heartbeats_reach(host, leader) || !self.heartbeats_reach(leader, host));
+        self.may_election_end_leases() || (is_cut_from_leader && !state.has(Feature::LeasesFromVoters))
     }
 
     fn may_election_end_leases(&self) -> bool {
