@@ -11,6 +11,7 @@
 //! - the cluster rolls back only to a target that was good. The spec of that target is stored in the state, so a
 //!   rollback does not read git;
 //! - one rollback never causes another;
+//! - from feature level 6 on, the manifests to which a rollback returns are not refused;
 //! - the cluster never rolls back to a target that was on trial and was not confirmed, or that never took effect.
 //!
 //! This module does not decide whether the cluster is healthy (`reconcile` does, from the leader's plan), and it does
