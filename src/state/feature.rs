@@ -202,6 +202,8 @@ pub enum Feature {
     CommitsRecordPrimaries,
     /// A rollback ends the hold on the manifests to which it returns.
     RollbackEndsHold,
+    /// After an accepted loss, a running replica rejoins unless its position shows that it is not ahead.
+    AcceptedLossRejoinsReplicas,
 }
 
 impl Feature {
@@ -301,6 +303,7 @@ impl Feature {
             | Self::UnannouncedDaemonStops
             | Self::CommitsRecordPrimaries
             | Self::RollbackEndsHold
+            | Self::AcceptedLossRejoinsReplicas
             | Self::LostReplicasHoldNothingUp => 6,
         }
     }

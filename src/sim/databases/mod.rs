@@ -10,6 +10,7 @@ use crate::world::agents::{ServiceId, instance_service_id};
 use crate::world::{Sim, SimEvent};
 use hafen_model::{ActionKind, AgentRequest, FileSet, NodeId, ReplicaLags, Replication, ResourceId};
 use hafen_reconcile::NodeEvent;
+use hafen_state::Feature;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub fn synchronous(min_in_sync: usize) -> Replication {
@@ -187,7 +188,10 @@ impl Sim {
         let (data, primary) = (self.write_histories.as_ref()?, self.database_primary()?);
         let state = self.newest_state();
         let (resource, record) = state.primaries.iter().find(|(_, record)| record.sync.is_some())?;
-        let replicas = state.following_replicas(resource);
+        let mut replicas = state.following_replicas(resource);
+        if !state.has(Feature::AcceptedLossRejoinsReplicas) && !data.given_up.is_empty() {
+            replicas.retain(|node| !self.has_forked(self.host_index(node), primary));
+        }
         if replicas != record.responsive_replicas() {
             return Some(format!("{replicas:?} run, and {:?} are in sync", record.in_sync));
         }

@@ -32,8 +32,14 @@ impl State {
             return Err(Refusal::NotAllowed { reason: message });
         }
         // With an empty record, all other nodes count as diverged, and keep their data.
-        self.primaries.entry(resource.clone()).or_default();
+        let previous_record = self.primaries.entry(resource.clone()).or_default().clone();
         self.record_promotion(&spec, resource, node);
+        // Any other replica may have some of the lost writes, and could then never follow the new primary.
+        if self.has(Feature::AcceptedLossRejoinsReplicas)
+            && let Some(record) = self.primaries.get_mut(resource)
+        {
+            record.joined.retain(|other| other == node || previous_record.is_ahead_of(other, node) == Some(false));
+        }
         let reason = reason_suffix(reason);
         let text = format!("{actor} accepted the loss of all writes to {resource} that are missing on {node}{reason}");
         ctx.emit_event(EventKind::InSync, Some(node), Some(&InstanceId::plain(resource.clone())), text);

@@ -39,10 +39,15 @@ impl PrimaryRecord {
             && self.positions.as_ref().is_some_and(|round| round.answers.get(node) == Some(&None))
     }
 
+    /// None unless both positions are known.
+    pub(super) fn is_ahead_of(&self, node: &NodeId, other: &NodeId) -> Option<bool> {
+        Some(self.position_of(node)? > self.position_of(other)?)
+    }
+
     /// Whether a replica may have writes that the next primary lacks.
     pub(super) fn may_be_ahead_of(&self, node: &NodeId, next_primary: &NodeId) -> bool {
-        if let (Some(position), Some(next_position)) = (self.position_of(node), self.position_of(next_primary)) {
-            return position > next_position && !planted(Planted::ReplicaAheadStaysJoined);
+        if let Some(is_ahead) = self.is_ahead_of(node, next_primary) {
+            return is_ahead && !planted(Planted::ReplicaAheadStaysJoined);
         }
         // A dry run and a promotion by hand ask for no positions.
         let were_positions_read = self.positions.as_ref().is_some_and(|round| round.answers.contains_key(next_primary));

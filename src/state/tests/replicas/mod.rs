@@ -197,6 +197,36 @@ fn an_accepted_loss_keeps_the_data_of_the_primary_even_if_a_diverged_replica_pas
     assert!(fixture.state.has_replica_diverged(fixture.state.spec().unwrap(), &resource, &"n1".into()));
 }
 
+#[test]
+fn after_an_accepted_loss_a_replica_rejoins_unless_its_position_shows_that_it_can_follow() {
+    for (feature_level, position_of_n2, position_of_n3, can_follow) in [
+        (FEATURE_LEVEL, None, None, false),
+        (FEATURE_LEVEL, Some(7), None, false),
+        (FEATURE_LEVEL, None, Some(7), false),
+        (FEATURE_LEVEL, Some(8), Some(7), false),
+        (FEATURE_LEVEL, Some(7), Some(7), true),
+        (5, Some(7), None, true),
+    ] {
+        let mut fixture = replicated_cluster_at_level(feature_level);
+        give_promote_if_on_all_nodes(&mut fixture.manifests.spec, "drbd");
+        fixture.push("3");
+        fixture.report_in_sync(false);
+        fixture.monitor_primary();
+        fixture.fence_off("n1");
+        let mut round = PositionRound::default();
+        for (node, position) in [("n2", position_of_n2), ("n3", position_of_n3)] {
+            if position.is_some() {
+                round.answers.insert(node.into(), position);
+            }
+        }
+        fixture.state.primaries.get_mut("drbd").unwrap().positions = Some(round);
+        let (resource, node) = (ResourceId::new("drbd"), NodeId::new("n3"));
+        fixture.apply_ok(Command::AcceptLoss { resource, node, by: "ann".into(), reason: String::new() });
+        let is_joined = fixture.state.primaries["drbd"].joined.contains("n2");
+        assert_eq!(is_joined, can_follow, "level {feature_level}: {position_of_n2:?} and {position_of_n3:?}");
+    }
+}
+
 /// Like [`give_promote_if`], but the resource may also run on n3.
 fn give_promote_if_on_all_nodes(spec: &mut Spec, resource: &str) {
     give_promote_if(spec, resource);
