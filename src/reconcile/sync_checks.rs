@@ -107,7 +107,8 @@ impl SyncChecks {
             if result.is_in_sync {
                 replica.in_sync_until = result.started_at + timing.interval;
             }
-            if !cx.is_isolated() {
+            // The log takes no positive result from a node that is not online, which would repeat it without end.
+            if !cx.is_isolated() && (state.is_online(cx.node()) || !result.is_in_sync) {
                 report_result(cx, result, primary_key, primary, out);
             }
         }

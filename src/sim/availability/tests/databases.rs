@@ -6,7 +6,7 @@ use crate::databases::synchronous;
 use crate::faults::FOREVER_MS;
 use crate::operator::Request;
 use hafen_model::{QuorumLoss, found_by};
-use hafen_operator::types::Operation;
+use hafen_operator::types::{FenceKind, Operation};
 
 fn primary(sim: &Sim) -> Option<usize> {
     sim.answering_host(&sim.spec, &"dir".into())
@@ -140,4 +140,17 @@ fn a_synchronous_primary_of_a_pair_with_a_shared_disk_outlasts_a_hung_disk_of_it
         run_for(&mut sim, 1_000);
         assert_eq!(sim.answering_host(&sim.spec, &"pg".into()), Some(host));
     }
+}
+
+#[test]
+fn a_replica_that_is_being_fenced_does_not_keep_reporting_that_it_is_in_sync() {
+    let mut sim = settled_sim(ClusterKind::Witness.spec_with_database(), |_| {});
+    let replica = 1 - primary(&sim).unwrap();
+    sim.hosts[replica].device_latency_ms = 25_000;
+    sim.inject_fault(Fault::Request(Request::Fencing { host: replica, kind: FenceKind::Fence }));
+    run_for(&mut sim, 3_000);
+    assert!(sim.newest_state().is_suspect(&NODES[replica].into()) && sim.hosts[replica].is_up);
+    let state_count = sim.states.len();
+    run_for(&mut sim, 15_000);
+    assert!(sim.states.len() - state_count < 5, "{} entries", sim.states.len() - state_count);
 }
