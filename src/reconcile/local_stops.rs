@@ -160,9 +160,10 @@ impl LocalStops {
             node.suspicion = None;
         }
         local_state.claims.clear();
-        for (key, claim) in claims {
+        for (key, mut claim) in claims {
             local_state.assignment.remove(&key.instance);
-            local_state.claims.insert(key, Claim { failure: None, found_by_probe: false, ..claim });
+            stop_waiting_for_log(&mut claim);
+            local_state.claims.insert(key, Claim { failure: None, ..claim });
         }
         plan::order_without_notifications(spec, &local_state)
     }
@@ -209,6 +210,15 @@ fn claim_for_stop(cx: &Context, state: &State, key: &ClaimKey) -> Option<Claim> 
         found_by_probe: false,
         failure: None,
     })
+}
+
+/// The planner waits for further log entries before it stops an instance that a probe found, or one that is migrating.
+/// None will come to a node that cannot use the log, so this makes the instance look like a normally running one.
+pub(crate) fn stop_waiting_for_log(claim: &mut Claim) {
+    claim.found_by_probe = false;
+    if claim.phase == Phase::MigratingTo {
+        claim.phase = Phase::Running;
+    }
 }
 
 /// Whether a node that cannot use the log carries out this planned step as a stop. This includes demotions: their

@@ -11,7 +11,7 @@ mod restarts;
 
 use crate::context::Context;
 use crate::fencing::lease::Lease;
-use crate::local_stops::is_stop_or_demote;
+use crate::local_stops::{is_stop_or_demote, stop_waiting_for_log};
 use crate::ops::{InstanceOperations, OpWithoutQuorum};
 use crate::output::Output;
 use hafen_model::planted::{Planted, planted};
@@ -258,14 +258,8 @@ impl QuorumLossHandler {
         }
         for &key in instances_to_stop {
             local_state.assignment.remove(&key.instance);
-            // The planner normally waits for further log entries before it stops an instance that a probe found, or one
-            // that is migrating. No entries will come without a quorum, so make the instance look like a normally
-            // running one.
             if let Some(claim) = local_state.claims.get_mut(key) {
-                claim.found_by_probe = false;
-                if claim.phase == Phase::MigratingTo {
-                    claim.phase = Phase::Running;
-                }
+                stop_waiting_for_log(claim);
             }
         }
         local_state

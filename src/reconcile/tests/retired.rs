@@ -2,10 +2,10 @@
 
 use crate::tests::support::{node_config, op_finished_event, push_commands};
 use crate::*;
-use hafen_model::{ActionKind, ExecStatus, LogIndex};
+use hafen_model::{ActionKind, ExecStatus, LogIndex, Role};
 
 use hafen_state::testing::{TestCluster, incarnation};
-use hafen_state::{Entry, FEATURE_LEVEL, Membership};
+use hafen_state::{Entry, FEATURE_LEVEL, Membership, Phase};
 use std::collections::BTreeSet;
 
 const START: Duration = Duration::from_secs(1000);
@@ -150,6 +150,25 @@ fn node_left_behind_stops_a_service_whose_maintenance_has_just_ended() {
     let (stopped_services, _) =
         run_retired_node(&mut node, RetirementReason::LeftBehind, &mut running_services, &mut 0);
     assert_eq!(stopped_services, ["ip"]);
+}
+
+#[test]
+fn node_left_behind_stops_a_service_in_every_phase_of_a_migration() {
+    for (phase, phase_on_n3) in [
+        (Phase::MigratingTo, Phase::MigratingFrom),
+        (Phase::Migrated, Phase::MigratingFrom),
+        (Phase::MigratingFrom, Phase::MigratingTo),
+        (Phase::MigratingFrom, Phase::Migrated),
+    ] {
+        let mut cluster = three_node_cluster();
+        cluster.add_claim("ip@n1", phase, Role::Started);
+        cluster.add_claim("ip@n3", phase_on_n3, Role::Started);
+        let mut node = start_node("n1", &cluster.state);
+        let mut running_services = BTreeSet::from(["ip".to_owned()]);
+        let (stopped_services, _) =
+            run_retired_node(&mut node, RetirementReason::LeftBehind, &mut running_services, &mut 0);
+        assert_eq!(stopped_services, ["ip"], "{phase:?} beside {phase_on_n3:?}");
+    }
 }
 
 #[test]
