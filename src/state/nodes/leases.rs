@@ -7,7 +7,7 @@
 //! Invariants:
 //! - a claim is leased only if its node has limited the lifetime of its address. The node knows that from the grant, or
 //!   has reported it since. A claim without an address needs neither;
-//! - no claim is leased while hafen does not manage it;
+//! - no claim ends while hafen does not manage it. It is not leased then, unless its node was lost before;
 //! - a stored `ttl` is never shorter than the one that the node uses. The log raises it, and only the node lowers it;
 //! - a suspicion ends only by a command that was decided after the expiry.
 
@@ -94,7 +94,11 @@ impl State {
     fn stays_leased(&self, key: &ClaimKey) -> bool {
         let resource = &key.instance.resource;
         (self.is_stateless(resource) || !self.current_definitions.contains_key(resource))
-            && (!self.is_unmanaged_on(resource, &key.node) || planted(Planted::LeaseExpiresInMaintenance))
+            && (self.may_end_with_lease(key) || self.has_missed_maintenance(&key.node))
+    }
+
+    fn may_end_with_lease(&self, key: &ClaimKey) -> bool {
+        !self.is_unmanaged_on(&key.instance.resource, &key.node) || planted(Planted::LeaseExpiresInMaintenance)
     }
 
     pub(crate) fn is_stateless(&self, resource: &ResourceId) -> bool {
@@ -217,7 +221,9 @@ impl State {
         }
         let mut keys = Vec::new();
         for (key, claim) in self.claims_on(name) {
-            if self.is_claim_leased(key, claim) || planted(Planted::LeaseEndsAllClaims) {
+            if (self.is_claim_leased(key, claim) && self.may_end_with_lease(key))
+                || planted(Planted::LeaseEndsAllClaims)
+            {
                 keys.push(key.clone());
             }
         }
@@ -305,14 +311,15 @@ impl State {
         self.has(Feature::LeasesWithoutReport) && self.floating_address_of(claim).is_none()
     }
 
-    /// Ends the claims that have become leased after the expiry, for example at the end of a maintenance.
+    /// Ends the claims that the expiry had to leave, for example at the end of a maintenance.
     fn add_claims_to_expiry(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) {
         if self.lease_expiry(name).is_none() {
             return;
         }
         let mut keys = Vec::new();
         for (key, claim) in self.claims_on(name) {
-            if self.may_be_leased(key, claim) && self.needs_no_lease_report(claim) {
+            if self.may_be_leased(key, claim) && (self.is_claim_leased(key, claim) || self.needs_no_lease_report(claim))
+            {
                 keys.push(key.clone());
             }
         }

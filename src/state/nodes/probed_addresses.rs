@@ -87,7 +87,7 @@ impl State {
     }
 
     /// Whether a maintenance that begins now leaves this node as it is. It is lost, and nobody works on it.
-    fn has_missed_maintenance(&self, name: &NodeId) -> bool {
+    pub(super) fn has_missed_maintenance(&self, name: &NodeId) -> bool {
         self.has(Feature::EarlierProbes)
             && self.is_suspect(name)
             && !self.node_overrides(name).any(|override_| override_.kind == OverrideKind::Maintenance)

@@ -322,3 +322,31 @@ fn a_service_whose_node_was_lost_in_its_maintenance_waits_only_if_it_has_an_addr
         assert_eq!(fixture.claim_at("web@n3").phase == Phase::Running, has_address);
     }
 }
+
+#[test]
+fn a_maintenance_that_begins_after_the_loss_only_postpones_the_recovery_of_an_address() {
+    for (scope, is_recovered) in [
+        (OverrideScope::Cluster, true),
+        (OverrideScope::Resource("web".into()), true),
+        (OverrideScope::Node("n3".into()), false),
+    ] {
+        for expires_in_maintenance in [true, false] {
+            let mut fixture = StateFixture::with_stateless_address("web@n3");
+            fixture.state.feature_level = FEATURE_LEVEL;
+            fixture.suspect("n3");
+            let (kind, by, reason) = (OverrideKind::Maintenance, "ann".to_owned(), String::new());
+            fixture.apply_ok(Command::SetOverride { scope: scope.clone(), kind, by, reason, expires_ms: None });
+            if expires_in_maintenance {
+                fixture.apply_ok(fixture.expire_command(TTL_MS));
+                assert!(fixture.state.has_claims(&"web".into()));
+            }
+            fixture.apply_ok(Command::ClearOverride { id: fixture.state.last_override, by: "ann".into() });
+            if !expires_in_maintenance {
+                fixture.apply_ok(fixture.expire_command(TTL_MS));
+            }
+            let waits =
+                fixture.state.has_claims(&"web".into()) || fixture.state.awaits_probe(&"web".into(), &"n3".into());
+            assert_eq!(waits, !is_recovered, "{scope:?}, {expires_in_maintenance}");
+        }
+    }
+}
