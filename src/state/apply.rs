@@ -101,6 +101,7 @@ impl State {
     fn update_records_after_command(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) {
         self.update_leases(ctx);
         self.update_probed_addresses();
+        self.update_suspect_since();
         self.prune_reloads();
         self.update_clone_notifications();
         // After these commands, the node's disk may have been replaced or restored from a backup.

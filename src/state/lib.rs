@@ -329,6 +329,9 @@ pub struct State {
     /// The probes that were discarded or outdated, and that count while their nodes are lost. Stored since format 6.
     #[serde(skip)]
     pub earlier_probes: BTreeMap<ResourceId, Vec<EarlierProbe>>,
+    /// The log entry since which each suspect node is suspect. Stored since format 6.
+    #[serde(skip)]
+    pub suspect_since: BTreeMap<NodeId, LogIndex>,
     /// The claims of stateless services that depend on the lease of each node. Stored since format 5.
     #[serde(skip)]
     pub leases: BTreeMap<NodeId, NodeLease>,

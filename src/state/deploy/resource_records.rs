@@ -57,6 +57,7 @@ impl State {
             probed_addresses: _,
             earlier_probes: _,
             // These are not about single resources.
+            suspect_since: _,
             target: _,
             last_good: _,
             feature_level: _,

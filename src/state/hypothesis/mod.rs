@@ -127,6 +127,7 @@ impl Hypothesis<'_> {
             state.update_leases(&mut ctx);
             state.update_probed_addresses();
         }
+        state.update_suspect_since();
         state.prune_reloads();
         state.forget_finished_replacements();
         state.advance_restarts(&mut ctx);

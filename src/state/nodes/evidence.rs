@@ -358,7 +358,7 @@ impl State {
             if self.has(Feature::MigrationRecovery) && self.is_manually_migratable(&claim) {
                 let suspicion = self.nodes.get(&key.node).and_then(|node| node.suspicion.as_ref());
                 let lost_at_ms = suspicion.map_or(self.now_ms, |suspicion| suspicion.since_ms);
-                self.look_for_moved_instance(&key.instance.resource, lost_at_ms);
+                self.look_for_moved_instance(&key.instance.resource, lost_at_ms, self.index);
             }
             ended_claims.push((key.clone(), Claim { failure: None, ..claim }));
         }

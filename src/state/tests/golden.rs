@@ -440,6 +440,7 @@ fn format6_sample() -> (Entry, State) {
     state.excused_claims.insert(hafen_model::Epoch(7));
     let probe = r#"{"agent":"ocf:heartbeat:IPaddr2","params":{"ip":"192.0.2.80"},"nodes":["n3"],"not_run":["n3"]}"#;
     state.earlier_probes.insert("web".into(), vec![serde_json::from_str(probe).unwrap()]);
+    state.suspect_since.insert("n3".into(), hafen_model::LogIndex(7));
     let reports = [
         DiskReport::Compared { is_peer_current: false },
         DiskReport::DrbdNodeId(1),

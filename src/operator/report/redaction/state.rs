@@ -54,6 +54,7 @@ pub fn redacted_state(original: &State) -> State {
         leases: _,
         probed_addresses: _,
         earlier_probes: _,
+        suspect_since: _,
         fenced_for_stop_until_ms: _,
         clock_set_back_ms: _,
         last_attempt: _,

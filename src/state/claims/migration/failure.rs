@@ -22,7 +22,7 @@ use crate::{
 };
 use hafen_model::compat::FailureText;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, ExecStatus, InstanceId, NodeId, OpName, ResourceId, Spec};
+use hafen_model::{ActionKind, ExecStatus, InstanceId, LogIndex, NodeId, OpName, ResourceId, Spec};
 use std::collections::BTreeSet;
 
 impl Claim {
@@ -89,7 +89,7 @@ impl State {
                     ) => previous_claim.failure.is_none(),
                 };
                 if may_be_missing && self.is_manually_migratable(previous_claim) {
-                    self.look_for_moved_instance(&key.instance.resource, ctx.at_ms);
+                    self.look_for_moved_instance(&key.instance.resource, ctx.at_ms, report.began);
                 }
             }
             (_, _) => {}
@@ -130,8 +130,9 @@ impl State {
     }
 
     /// Somebody may have moved an instance by hand after its last monitor before `missed_at_ms`, but not to a node that
-    /// was lost by then.
-    pub(crate) fn look_for_moved_instance(&mut self, resource: &ResourceId, missed_at_ms: u64) {
+    /// was lost by then. A report can reach the log late, so the node must also have been lost at `began`, the entry
+    /// after which the instance was missed.
+    pub(crate) fn look_for_moved_instance(&mut self, resource: &ResourceId, missed_at_ms: u64, began: LogIndex) {
         let definition = self.current_definition(resource).map(|(_, definition)| definition);
         let monitor = definition.and_then(|definition| definition.resource.operations.get(&OpName::Monitor));
         let mut lost_nodes = BTreeSet::new();
@@ -140,7 +141,9 @@ impl State {
         {
             let last_seen_ms = missed_at_ms.saturating_sub((monitor.interval + monitor.timeout).as_millis() as u64);
             for (name, node) in &self.nodes {
-                if node.suspicion.as_ref().is_some_and(|suspicion| suspicion.since_ms < last_seen_ms) {
+                if node.suspicion.as_ref().is_some_and(|suspicion| suspicion.since_ms < last_seen_ms)
+                    && self.suspect_since.get(name).is_some_and(|since| *since <= began)
+                {
                     lost_nodes.insert(name.clone());
                 }
             }

@@ -292,6 +292,18 @@ impl State {
         nodes
     }
 
+    pub(crate) fn update_suspect_since(&mut self) {
+        if !self.has(Feature::EarlierProbes) {
+            return;
+        }
+        self.suspect_since.retain(|name, _| self.nodes.get(name).is_some_and(|node| node.suspicion.is_some()));
+        for (name, node) in &self.nodes {
+            if node.suspicion.is_some() && !self.suspect_since.contains_key(name) {
+                self.suspect_since.insert(name.clone(), self.index);
+            }
+        }
+    }
+
     /// Call this when a node becomes suspect. People may have started by hand what had left git long before.
     pub(crate) fn forget_probes_of_removed_services(&mut self, lost_node: &NodeId, at_ms: u64) {
         let Some(spec) = self.spec().cloned() else { return };

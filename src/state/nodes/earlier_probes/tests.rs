@@ -223,14 +223,18 @@ fn a_service_that_left_git_long_before_the_loss_is_new() {
 
 #[test]
 fn a_guest_may_have_been_moved_only_to_a_node_that_was_lost_since_its_last_monitor() {
-    for (elapsed_ms, may_be_there) in [(5_000, true), (3_600_000, false)] {
+    for (elapsed_ms, began_before_loss, may_be_there) in
+        [(5_000, false, true), (3_600_000, false, false), (3_600_000, true, true)]
+    {
         let mut fixture = StateFixture::with_probed_services();
         let monitor = fixture.manifests.resource_mut("db").operations.get_mut(&OpName::Monitor).unwrap();
         monitor.interval = OperationSettings::DEFAULT_INTERVAL;
         fixture.push_next();
+        let index_before_loss = fixture.state.index;
         fixture.suspect("n3");
+        let began = if began_before_loss { index_before_loss } else { fixture.state.index };
         let lost_at_ms = fixture.state.nodes["n3"].since_ms;
-        fixture.state.look_for_moved_instance(&"db".into(), lost_at_ms + elapsed_ms);
+        fixture.state.look_for_moved_instance(&"db".into(), lost_at_ms + elapsed_ms, began);
         assert_eq!(fixture.waits_for_n3("db"), may_be_there);
     }
 }
