@@ -49,7 +49,9 @@ impl Sim {
         }
         // The win of an excluded host is logged only when a machine joins under its name again.
         let is_any_host_excluded = self.hosts.iter().any(|host| host.exclusion.is_some());
-        if !is_any_host_excluded && self.pair.as_ref().is_some_and(|pair| pair.disk.last_win() > state.last_disk_win) {
+        // Nodes read the disk only while the manifests name it.
+        let is_win_unlogged = self.pair.as_ref().is_some_and(|pair| pair.disk.last_win() > state.last_disk_win);
+        if !is_any_host_excluded && is_win_unlogged && state.pair_disk().is_some() {
             return Some("a win of the shared disk is not in the log".into());
         }
         let graph = self.graph(self.states.len() - 1);

@@ -51,7 +51,7 @@ impl Sim {
         for command in accepted_commands(entry, answers) {
             if let Command::Leave { node, .. } = command {
                 let host = self.host_index(node);
-                self.hosts[host].ignore_recent_manual_moves(self.now_ms);
+                self.ignore_recent_manual_moves(host, self.now_ms);
             }
         }
     }
@@ -59,7 +59,7 @@ impl Sim {
     /// Checks the exit of a daemon. If `is_clean_exit` is set, the daemon has reported that all its services are
     /// stopped, and that must be true.
     pub fn check_daemon_exit(&mut self, host: usize, is_clean_exit: bool) {
-        self.hosts[host].ignore_recent_manual_moves(self.now_ms);
+        self.ignore_recent_manual_moves(host, self.now_ms);
         let running_services =
             self.hosts[host].services.iter().filter(|(_, service)| !service.is_outside_cluster_control());
         let running_services: Vec<_> = running_services.map(|(service_id, _)| service_id.to_string()).collect();

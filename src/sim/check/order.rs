@@ -155,8 +155,14 @@ impl Sim {
         if !claim.after.iter().any(|prerequisite| prerequisite.resource == action.request.instance.resource) {
             return false;
         }
-        // The order is not guaranteed for a service that an admin has started by hand after its stop.
         let machine = &self.hosts[action.host];
+        // A host that is no longer in the cluster does not wait for a stop that has failed.
+        if machine.exclusion.is_some()
+            && self.checker.services_with_stop_faults.contains(&(action.host, service_id.clone()))
+        {
+            return false;
+        }
+        // The order is not guaranteed for a service that an admin has started by hand after its stop.
         let is_alive = machine.is_up
             && machine.services.get(service_id).is_some_and(|service| !service.is_outside_cluster_control());
         is_alive && (action.is_isolated || state.nodes[&key.node].membership == Membership::Online)

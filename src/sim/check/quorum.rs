@@ -28,7 +28,7 @@ impl Sim {
         for host in 0..self.hosts.len() {
             let has_stalled_disk = self.hosts[host].disk_stalled_until_ms > self.now_ms;
             if has_stalled_disk || (self.pair.is_none() && !self.has_majority(host)) {
-                self.hosts[host].ignore_recent_manual_moves(self.now_ms);
+                self.ignore_recent_manual_moves(host, self.now_ms);
             }
             // `pair::checks` has the rule for pairs.
             let is_checked = self.pair.is_none() && self.is_daemon_responsive(host) && self.hosts[host].is_voter;
@@ -46,7 +46,7 @@ impl Sim {
                 continue;
             }
             let majority_lost_at_ms = *self.checker.without_majority_since_ms.entry(host).or_insert(self.now_ms);
-            self.hosts[host].ignore_recent_manual_moves(majority_lost_at_ms);
+            self.ignore_recent_manual_moves(host, majority_lost_at_ms);
             let is_in_maintenance = self.hosts[host].daemon.as_ref().is_some_and(|daemon| {
                 let overrides = &self.states[daemon.state_index].overrides;
                 overrides.values().any(|entry| matches!(entry.kind, OverrideKind::Maintenance))

@@ -54,6 +54,9 @@ impl Sim {
         if !self.voters().any(|host| self.is_host_healthy(host)) {
             return Some(Excuse::NoQuorum);
         }
+        if self.would_requested_fencing_cost_quorum() {
+            return Some(Excuse::Operator);
+        }
         let related = tied_resources(spec, name, Ties::All);
         // Nothing that has served may come to wait for something new.
         let is_new =
@@ -63,6 +66,28 @@ impl Sim {
             return Some(Excuse::LostNodeCannotBeFenced);
         }
         related.iter().find_map(|other| self.own_excuse(spec, other, !is_new(other)))
+    }
+
+    /// Whether an operator has asked to fence a node without which no voter reaches a quorum.
+    fn would_requested_fencing_cost_quorum(&self) -> bool {
+        let mut fenced_hosts = BTreeSet::new();
+        for override_ in self.newest_state().overrides.values() {
+            if let (OverrideKind::Fence | OverrideKind::TestFence { .. }, OverrideScope::Node(node)) =
+                (&override_.kind, &override_.scope)
+            {
+                fenced_hosts.insert(self.host_index(node));
+            }
+        }
+        if fenced_hosts.is_empty() || self.pair.is_some() {
+            return false;
+        }
+        for host in self.voters().filter(|host| !fenced_hosts.contains(host)) {
+            let is_reached = |voter| !fenced_hosts.contains(&voter) && self.can_exchange_raft_messages(host, voter);
+            if self.is_quorum_for(host, is_reached) {
+                return false;
+            }
+        }
+        true
     }
 
     /// By promise 24, a new service may be its successor.

@@ -162,8 +162,10 @@ impl Sim {
     fn is_host_healthy(&self, host: usize) -> bool {
         let has_disk = |host: usize| self.hosts[host].disk_stalled_until_ms <= self.now_ms;
         let can_commit = |voter| has_disk(voter) && self.can_exchange_raft_messages(host, voter);
+        let best_informed = self.host_with_longest_log_near(host);
         // A node of a pair should continue alone.
-        self.has_majority(host) && has_disk(host) && (self.pair.is_some() || self.is_quorum_for(host, can_commit))
+        let is_pair = self.pair.is_some() && self.all_voters_mask_of(host).count_ones() <= 2;
+        self.has_majority(host) && has_disk(host) && (is_pair || self.is_quorum_for(best_informed, can_commit))
     }
 
     fn watch_service(&mut self, spec: &Spec, name: &ResourceId, mut service: WatchedService) -> WatchedService {

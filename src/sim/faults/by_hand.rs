@@ -7,6 +7,10 @@ use hafen_state::query::definition_of;
 use hafen_state::{Feature, Membership};
 use std::sync::Arc;
 
+/// The time in which the cluster notices that an admin has moved a service by hand, in ms. It allows for one monitor
+/// and probes on all nodes.
+const MANUAL_MOVE_DETECTION_MS: u64 = 8_000;
+
 impl Sim {
     pub(super) fn start_by_hand(&mut self, host: usize, resource: &ResourceId) {
         let Some(service_id) = self.spec_service_id(resource) else { return };
@@ -58,6 +62,18 @@ impl Sim {
                 .insert(service_id.clone(), RunningService { moved_by_hand_at_ms: moved_at_ms, ..service });
             self.checker.record_migration(source_host, destination_host, &service_id);
             self.checker.record_service_death(source_host, &service_id);
+        }
+    }
+
+    /// Makes the checkers ignore services that an admin moved to `host` by hand shortly before `lost_at_ms`. The cluster
+    /// could not have noticed such a move, because only the next monitor on the previous host would show it.
+    pub fn ignore_recent_manual_moves(&mut self, host: usize, lost_at_ms: u64) {
+        // The report of the previous host and the probe that follows it each need a round trip.
+        let delay_ms = self.hosts.iter().map(|host| host.extra_delay_ms).max().unwrap_or(0);
+        let detection_ms = MANUAL_MOVE_DETECTION_MS + 4 * delay_ms;
+        for service in self.hosts[host].services.values_mut() {
+            service.is_ignored_by_checkers |=
+                service.moved_by_hand_at_ms.is_some_and(|at| lost_at_ms < at + detection_ms);
         }
     }
 

@@ -36,7 +36,7 @@ impl Sim {
         self.check_only_fault_has_its_outcome();
         for host in 0..2 {
             if self.log.known_leader_by_host[host].is_none() {
-                self.hosts[host].ignore_recent_manual_moves(self.now_ms);
+                self.ignore_recent_manual_moves(host, self.now_ms);
             }
             self.check_primary_stops_without_leader(host);
             self.check_waiting_node_says_why(host);

@@ -183,11 +183,25 @@ impl Sim {
 
     /// The sets of voters according to the newest membership that a host has, committed or not.
     fn voter_masks_of(&self, host: usize) -> Cow<'_, [u64]> {
-        let is_leader = self.log.leader == Some(host);
-        self.voter_masks(if is_leader { self.log.entries.len() } else { self.log.synced_len[host] })
+        self.voter_masks(self.log_len_of(host))
     }
 
-    fn all_voters_mask_of(&self, host: usize) -> u64 {
+    /// That host may count by a change of the voters that `host` does not have yet, and does not vote for `host`.
+    pub fn host_with_longest_log_near(&self, host: usize) -> usize {
+        let mut longest = host;
+        for other in (0..self.hosts.len()).filter(|other| self.can_exchange_raft_messages(host, *other)) {
+            if self.log_len_of(other) > self.log_len_of(longest) {
+                longest = other;
+            }
+        }
+        longest
+    }
+
+    fn log_len_of(&self, host: usize) -> usize {
+        if self.log.leader == Some(host) { self.log.entries.len() } else { self.log.synced_len[host] }
+    }
+
+    pub fn all_voters_mask_of(&self, host: usize) -> u64 {
         self.voter_masks_of(host).iter().fold(0, |all, mask| all | mask)
     }
 
@@ -553,6 +567,8 @@ impl Sim {
         if self.log.leader == Some(host) && !is_voter {
             self.drop_leader();
         }
+        // The new majority may already have acknowledged entries.
+        self.advance_commit_index();
         true
     }
 }

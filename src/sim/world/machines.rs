@@ -21,9 +21,6 @@ use std::time::Duration;
 /// clocks.
 const MAX_DRIFT_PPM: u64 = 1_000;
 
-/// The time in which the cluster notices that an admin has moved a service by hand, in ms. It allows for one monitor
-/// and probes on all nodes.
-const MANUAL_MOVE_DETECTION_MS: u64 = 8_000;
 /// How outdated the status is on which a simulated operator bases a fencing request, in ms.
 const OPERATOR_STATUS_STALENESS_MS: u64 = 30_000;
 
@@ -180,17 +177,6 @@ impl SimHost {
     /// twice. This is so if a fencing device wrongly reported the host as off, or if the host is excluded.
     pub fn is_ignored_by_checkers(&self) -> bool {
         self.falsely_fenced_boot == Some(self.boot_count) || self.exclusion.is_some()
-    }
-
-    /// Makes the checkers ignore services that an admin moved here by hand shortly before `lost_at_ms`. The cluster
-    /// could not have noticed such a move, because only the next monitor on the previous host would show it.
-    pub fn ignore_recent_manual_moves(&mut self, lost_at_ms: u64) {
-        // The report and the probe that follows it each need a round trip.
-        let detection_ms = MANUAL_MOVE_DETECTION_MS + 4 * self.extra_delay_ms;
-        for service in self.services.values_mut() {
-            service.is_ignored_by_checkers |=
-                service.moved_by_hand_at_ms.is_some_and(|at| lost_at_ms < at + detection_ms);
-        }
     }
 
     /// The value of this host's monotonic clock at the simulated time `now_ms`.
