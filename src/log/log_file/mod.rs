@@ -14,6 +14,7 @@
 //! One kind of damage is not detected: a crash leaves the file without a clean shutdown and also damages the last
 //! committed transaction. redb cannot tell that from an unfinished write, and returns to the previous transaction.
 
+mod copy;
 mod record;
 pub(crate) mod reserve;
 
@@ -22,6 +23,7 @@ use crate::error::LogError;
 use crate::floors::{AckedLogPositions, AckedPositionTracker};
 use crate::raft::LogIdentity;
 use crate::types::{EncodeError, LogId, RaftEntry, Vote};
+use copy::LogCopy;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use openraft::RaftLogId as _;
 use record::{decode_record, encode_record};
@@ -30,7 +32,6 @@ use reserve::DiskReserve;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{Read as _, Write as _};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -47,8 +48,6 @@ const LOCK_FILE: &str = "log.lock";
 const LOCK_TRIES: u32 = 5;
 const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// How many bytes are read and written at a time when the log file is copied.
-const COPY_BUFFER_BYTES: usize = 1 << 20;
 /// redb's page cache. The log is at most some tens of MiB, and `store` serves most reads from memory.
 const REDB_CACHE_BYTES: usize = 4 << 20;
 const LOG_TABLE: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
@@ -115,50 +114,78 @@ impl EncodedEntry {
 impl LogFile {
     /// Opens or creates the log of this identity, and reads all of it.
     pub(super) fn open(dir: &Path, identity: &LogIdentity) -> Result<(Self, LoadedLog), LogError> {
-        Self::open_with(dir, identity, |builder, path| builder.create(path))
+        let lock = lock(&dir.join(LOCK_FILE))?;
+        if has_log_file(dir) {
+            match Self::open_copy(dir, identity, &lock) {
+                // The reserve is not given up for the copy, because the program that fills the disk would take it.
+                Err(LogError::DiskFull { .. }) => {}
+                result => return result,
+            }
+        }
+        Self::open_in_place(dir, identity, &lock, |builder, path| builder.create(path))
     }
 
     /// Like `open`, but with a custom function that opens the file. For tests of failing disks.
+    #[cfg(test)]
     pub(super) fn open_with(
         dir: &Path,
         identity: &LogIdentity,
         create: impl FnOnce(&redb::Builder, &Path) -> Result<Database, redb::DatabaseError>,
     ) -> Result<(Self, LoadedLog), LogError> {
-        let lock = lock(&dir.join(LOCK_FILE))?;
-        catch_redb_panic(&dir.join(LOG_FILE), || Self::open_locked(dir, identity, lock, create))?
+        Self::open_in_place(dir, identity, &lock(&dir.join(LOCK_FILE))?, create)
     }
 
-    fn open_locked(
+    fn open_copy(dir: &Path, identity: &LogIdentity, lock: &File) -> Result<(Self, LoadedLog), LogError> {
+        let path = dir.join(LOG_FILE);
+        let copy = LogCopy::create(dir)?;
+        let opened_log = catch_redb_panic(&path, || {
+            let db = copy.open(&database_builder(true)).map_err(|error| open_error(&path, error))?;
+            Self::load_database(db, dir, identity, lock)
+        })??;
+        copy.replace_log_file()?;
+        Ok(opened_log)
+    }
+
+    fn open_in_place(
         dir: &Path,
         identity: &LogIdentity,
-        lock: File,
+        lock: &File,
         create: impl FnOnce(&redb::Builder, &Path) -> Result<Database, redb::DatabaseError>,
     ) -> Result<(Self, LoadedLog), LogError> {
         let path = dir.join(LOG_FILE);
-        let file_existed = path.metadata().is_ok_and(|meta| meta.len() > 0);
+        let file_existed = has_log_file(dir);
         if file_existed {
-            rewrite_log_file(dir)?;
+            drop_from_page_cache(&path).map_err(|error| LogError::from_io(&path, &error))?;
         } else {
             private_open_options().open(&path).map_err(|error| LogError::from_io(&path, &error))?;
         }
-        let mut builder = Database::builder();
-        builder.set_cache_size(REDB_CACHE_BYTES).set_check_integrity_on_open(file_existed);
-        let db = create(&builder, &path).map_err(|error| open_error(&path, error))?;
-        let mut log_file = Self::from_database(db, path, lock)?;
+        let opened_log = catch_redb_panic(&path, || {
+            let db = create(&database_builder(file_existed), &path).map_err(|error| open_error(&path, error))?;
+            Self::load_database(db, dir, identity, lock)
+        })??;
+        sync_dir(dir)?;
+        Ok(opened_log)
+    }
+
+    fn load_database(
+        db: Database,
+        dir: &Path,
+        identity: &LogIdentity,
+        lock: &File,
+    ) -> Result<(Self, LoadedLog), LogError> {
+        let mut log_file = Self::from_database(db, dir.join(LOG_FILE), lock)?;
         let mut loaded_log = log_file.load()?;
         log_file.committed = loaded_log.committed;
         loaded_log.permanent_halt_reason = log_file.read_permanent_halt_reason()?;
         log_file.floors.load(log_file.read_meta::<AckedLogPositions>(ACKED_POSITIONS_KEY)?.unwrap_or_default());
         let snapshot_exists = dir.join(crate::snapshot::SNAPSHOT_FILE).exists();
         log_file.check_identity(identity, loaded_log.last.is_some() || loaded_log.vote.is_some() || snapshot_exists)?;
-        if !file_existed {
-            sync_dir(dir)?;
-        }
         Ok((log_file, loaded_log))
     }
 
     /// Wraps an open database, and creates its tables if it has none.
-    fn from_database(db: Database, path: PathBuf, lock: File) -> Result<Self, LogError> {
+    fn from_database(db: Database, path: PathBuf, lock: &File) -> Result<Self, LogError> {
+        let lock = lock.try_clone().map_err(|error| LogError::from_io(&path, &error))?;
         let mut log_file = Self {
             db,
             path: path.clone(),
@@ -352,19 +379,24 @@ impl LogFile {
     /// lock during the call.
     pub(super) fn read_identity(dir: &Path) -> Result<Option<LogIdentity>, LogError> {
         let path = dir.join(LOG_FILE);
-        if !path.metadata().is_ok_and(|meta| meta.len() > 0) {
+        if !has_log_file(dir) {
             return Ok(None);
         }
         let lock = lock(&dir.join(LOCK_FILE))?;
+        let read = |open: &dyn Fn(&redb::Builder) -> Result<Database, redb::DatabaseError>| {
+            catch_redb_panic(&path, || {
+                let db = open(&database_builder(false)).map_err(|error| open_error(&path, error))?;
+                Self::from_database(db, path.clone(), &lock)?.read_meta::<LogIdentity>(IDENTITY_KEY)
+            })?
+        };
         // redb writes to a file whenever it opens or closes it. After a failed fsync, those writes could build on data
-        // that is only in the page cache. So first copy the file to new disk blocks, as a normal start does.
-        rewrite_log_file(dir)?;
-        catch_redb_panic(&path, || {
-            let mut builder = Database::builder();
-            builder.set_cache_size(REDB_CACHE_BYTES);
-            let db = builder.create(&path).map_err(|error| open_error(&path, error))?;
-            Self::from_database(db, path.clone(), lock)?.read_meta::<LogIdentity>(IDENTITY_KEY)
-        })?
+        // that is only in the page cache. So read a copy, as a normal start does.
+        match LogCopy::create(dir).and_then(|copy| read(&|builder| copy.open(builder))) {
+            Err(LogError::DiskFull { .. }) => {}
+            result => return result,
+        }
+        drop_from_page_cache(&path).map_err(|error| LogError::from_io(&path, &error))?;
+        read(&|builder| builder.create(&path))
     }
 
     /// Fails if the log belongs to another node, cluster or generation than `expected`. Stores `expected` in a new log.
@@ -496,22 +528,14 @@ pub(super) fn sync_dir(dir: &Path) -> Result<(), LogError> {
     File::open(dir).and_then(|handle| handle.sync_all()).map_err(|error| LogError::from_io(dir, &error))
 }
 
-/// Replaces the log file by a copy of its readable content, and fsyncs the copy. Overwrites an unfinished copy from an
-/// earlier start. The reserve is not given up for the copy, because the program that fills the disk would take it.
-fn rewrite_log_file(dir: &Path) -> Result<(), LogError> {
-    let copy_path = dir.join(TEMP_LOG_COPY_FILE);
-    let path = dir.join(LOG_FILE);
-    if let Err(error) = replace_with_copy(&path, &copy_path) {
-        // The unfinished copy would only occupy space on a full disk. An error here does not matter.
-        let _ = std::fs::remove_file(&copy_path);
-        match LogError::from_io(&copy_path, &error) {
-            LogError::DiskFull { .. } => {
-                drop_from_page_cache(&path).map_err(|error| LogError::from_io(&path, &error))?
-            }
-            error => return Err(error),
-        }
-    }
-    sync_dir(dir)
+fn has_log_file(dir: &Path) -> bool {
+    dir.join(LOG_FILE).metadata().is_ok_and(|meta| meta.len() > 0)
+}
+
+fn database_builder(checks_integrity: bool) -> redb::Builder {
+    let mut builder = Database::builder();
+    builder.set_cache_size(REDB_CACHE_BYTES).set_check_integrity_on_open(checks_integrity);
+    builder
 }
 
 /// The kernel drops only clean pages, so the file is synced first. Pages whose write has failed count as clean.
@@ -519,23 +543,6 @@ fn drop_from_page_cache(path: &Path) -> std::io::Result<()> {
     let file = File::open(path)?;
     file.sync_all()?;
     Ok(posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?)
-}
-
-/// Copies a file to `copy_path`, fsyncs the copy, and renames it over the original.
-fn replace_with_copy(path: &Path, copy_path: &Path) -> std::io::Result<()> {
-    let mut source_file = File::open(path)?;
-    let mut copy_file = private_open_options().truncate(true).open(copy_path)?;
-    // Do not use `io::copy`: on some file systems the kernel clones the disk blocks, and these may lack the data whose
-    // fsync failed.
-    let mut buffer = vec![0; COPY_BUFFER_BYTES];
-    loop {
-        match source_file.read(&mut buffer)? {
-            0 => break,
-            length => copy_file.write_all(&buffer[..length])?,
-        }
-    }
-    copy_file.sync_all()?;
-    std::fs::rename(copy_path, path)
 }
 
 /// Whether a process has the log of this data directory open.

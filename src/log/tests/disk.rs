@@ -81,10 +81,6 @@ async fn every_start_rewrites_and_syncs_the_log_file() {
     let mut old_bytes = Vec::new();
     (&old_file).read_to_end(&mut old_bytes).expect("reads");
     assert!(old_bytes == bytes, "the old file was written to");
-    // `read_identity` runs before a start and also writes to the file, so it must copy the file too.
-    let inode_before = current_inode();
-    assert_eq!(LogFile::read_identity(dir.path()), Ok(Some(identity("n1"))));
-    assert_ne!(current_inode(), inode_before);
 }
 
 #[tokio::test]
@@ -96,6 +92,18 @@ async fn a_log_is_opened_in_place_if_its_copy_finds_no_room() {
     std::os::unix::fs::symlink("/dev/full", dir.path().join(TEMP_LOG_COPY_FILE)).expect("creates");
     assert_eq!(LogFile::read_identity(dir.path()), Ok(Some(identity("n1"))));
     assert_eq!(inode(), inode_before);
+}
+
+#[tokio::test]
+async fn the_log_file_is_replaced_only_by_a_start_that_succeeds() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    fill_log(dir.path(), 3).await;
+    let read_log = || std::fs::read(dir.path().join(LOG_FILE)).expect("reads");
+    let bytes = read_log();
+    assert_eq!(LogFile::read_identity(dir.path()), Ok(Some(identity("n1"))));
+    assert!(open_error(dir.path(), "n2").is_some());
+    assert!(read_log() == bytes);
+    assert!(!dir.path().join(TEMP_LOG_COPY_FILE).exists());
 }
 
 #[tokio::test]
