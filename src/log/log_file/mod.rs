@@ -5,11 +5,11 @@
 //! call returns. Every record carries a checksum over its key and bytes. Opening the file checks redb's pages and reads
 //! the whole log, so a flipped byte makes the opening fail and never shortens the log.
 //!
-//! Everything that is read at the start is durable, because the file is copied to other disk blocks before it is
-//! opened. The reason: after a failed fsync the kernel shows the unwritten data as if it were written, even to the next
-//! process, and the next fsync reports success. A daemon that restarts after such an error would rely on data that is
-//! not on the disk. If there is no room for a copy, the file is dropped from the page cache instead, and so read from
-//! the disk as after a power cut.
+//! Everything that is read at the start is durable when opening returns, because it is read from a copy in other disk
+//! blocks, which is then synced and replaces the file (`copy`). The reason: after a failed fsync the kernel shows the
+//! unwritten data as if it were written, even to the next process, and the next fsync reports success. A daemon that
+//! restarts after such an error would rely on data that is not on the disk. If there is no room for a copy, the file is
+//! dropped from the page cache instead, and so read from the disk as after a power cut.
 //!
 //! One kind of damage is not detected: a crash leaves the file without a clean shutdown and also damages the last
 //! committed transaction. redb cannot tell that from an unfinished write, and returns to the previous transaction.

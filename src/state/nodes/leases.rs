@@ -7,7 +7,7 @@
 //! Invariants:
 //! - a claim is leased only if its node has limited the lifetime of its address. The node knows that from the grant, or
 //!   has reported it since. A claim without an address needs neither;
-//! - no claim ends while hafen does not manage it. It is not leased then, unless its node was lost before;
+//! - no expiry ends a claim that hafen does not manage. Such a claim stays leased only if its node was lost before;
 //! - a stored `ttl` is never shorter than the one that the node uses. The log raises it, and only the node lowers it;
 //! - a suspicion ends only by a command that was decided after the expiry.
 
