@@ -138,12 +138,14 @@ impl LogFile {
     fn open_copy(dir: &Path, identity: &LogIdentity, lock: &File) -> Result<(Self, LoadedLog), LogError> {
         let path = dir.join(LOG_FILE);
         let copy = LogCopy::create(dir)?;
-        let opened_log = catch_redb_panic(&path, || {
+        let (mut log_file, loaded_log) = catch_redb_panic(&path, || {
             let db = copy.open(&database_builder(true)).map_err(|error| open_error(&path, error))?;
             Self::load_database(db, dir, identity, lock)
         })??;
         copy.replace_log_file()?;
-        Ok(opened_log)
+        // The reserved blocks were freed with the old file.
+        log_file.reserve.restore();
+        Ok((log_file, loaded_log))
     }
 
     fn open_in_place(

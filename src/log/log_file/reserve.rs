@@ -9,7 +9,7 @@ use std::io;
 use std::path::PathBuf;
 
 /// Twice the size at which the log is replaced by a snapshot.
-const RESERVED_BYTES: u64 = 16 << 20;
+pub(crate) const RESERVED_BYTES: u64 = 16 << 20;
 /// XFS allocates all or nothing, and needs free space even for the blocks of a range that the file has already.
 const BYTES_PER_ALLOCATION: u64 = 1 << 20;
 
@@ -32,6 +32,12 @@ impl DiskReserve {
         }
     }
 
+    /// Call this when the file may have lost its blocks without a write.
+    pub(super) fn restore(&mut self) {
+        self.file_length = None;
+        self.renew();
+    }
+
     fn allocate_if_resized(&mut self) -> io::Result<()> {
         let length = self.path.metadata()?.len();
         if self.file_length.replace(length) == Some(length) {
@@ -45,8 +51,7 @@ impl DiskReserve {
 impl Drop for DiskReserve {
     /// redb shrinks the file when it closes it, and the next daemon needs the reserve.
     fn drop(&mut self) {
-        self.file_length = None;
-        self.renew();
+        self.restore();
     }
 }
 

@@ -5,6 +5,7 @@ use super::super::snapshot::SNAPSHOT_FILE;
 use super::super::store::{HaltSignal, RaftLogStore};
 use super::super::types::{LogProposal, RaftEntry, SerdeBytes, SnapshotMeta, StorageError, TypeConfig};
 use super::{LogTestCluster, TEST_CONFIG, identity, marker_command, wait_until};
+use crate::log_file::reserve::RESERVED_BYTES;
 use crate::log_file::{LOG_FILE, LogFile, TEMP_LOG_COPY_FILE};
 use crate::state_machine::{LogStateMachine, StatePublisher};
 use hafen_model::LogIndex;
@@ -81,6 +82,17 @@ async fn every_start_rewrites_and_syncs_the_log_file() {
     let mut old_bytes = Vec::new();
     (&old_file).read_to_end(&mut old_bytes).expect("reads");
     assert!(old_bytes == bytes, "the old file was written to");
+}
+
+#[tokio::test]
+async fn the_log_file_has_its_reserve_after_every_start() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    for start in 1..=3 {
+        let store = RaftLogStore::open(dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens");
+        let metadata = dir.path().join(LOG_FILE).metadata().expect("exists");
+        assert!(metadata.blocks() * 512 >= metadata.len() + RESERVED_BYTES, "start {start}: {metadata:?}");
+        store.close().await;
+    }
 }
 
 #[tokio::test]
