@@ -16,7 +16,7 @@ SUITES=(
     'recipe-test ; ONLY=redis ; manifests/|src/cli/author/new/|services/recipes'
     'distro-test ; ONLY=services::recipes::redis ; src/manifest/agents|e2e/distro'
     'watchdog-test ; CASES=frozen ; watchdog|e2e/vm/(image|power)|src/reconcile/fencing/'
-    'mutants ; SEEDS=4000 ; src/sim/|src/model/planted'
+    'mutants ; ; src/sim/|src/model/planted'
     'db-test ; ONLY=faults::random_postgresql_with_three_nodes MINUTES=2 ; src/daemon/databases/|src/reconcile/replication/|e2e/.*/databases/|docs/databases'
     'db-agent-test ; DB=redis ROUNDS=1 ; src/agent/ocf|services/databases/'
     'db-vm-test ; DB=postgresql ROUNDS=1 ; src/daemon/databases/|e2e/vm/databases'
