@@ -114,6 +114,8 @@ upgrade-test: deps-test ## build the last two releases, and upgrade a cluster of
 
 # No check refuses manifests that cf31b3a has accepted, so the test for that case needs an older release.
 upgrade-test-from-cf31b3a: SKIP = --skip a_deployed_revision_that_a_new_check_refuses
+# 6fec0e7 has no stateless services.
+upgrade-test-from-6fec0e7: SKIP = --skip addresses_are_taken_over
 
 upgrade-test-from-%:
 	rm -rf target/previous-release/source

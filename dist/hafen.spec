@@ -13,7 +13,7 @@ Release: 1%{?dist}
 Summary: A declarative, git-driven high-availability cluster manager
 License: MIT OR Apache-2.0
 Requires: git-core >= 2.36
-Recommends: dbus, resource-agents, fence-agents-all
+Recommends: dbus, iproute, resource-agents, fence-agents-all
 
 %description
 hafen keeps services running on a few machines, as YAML files in git describe them.

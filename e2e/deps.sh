@@ -148,6 +148,7 @@ need() {
         need quick-test
         need_packages "$TEST_PACKAGES"
         need_tool pacemaker-agents "$TARGET/agent-lab/usr"
+        need_tool network-manager "$TARGET/network-manager-lab/usr"
         need_tool sushy-tools "$TARGET/bmc-lab/bin/sushy-emulator"
         need_tool check-jsonschema "$TARGET/schema-lab/bin/check-jsonschema"
         need_tool yaml-language-server "$TARGET/schema-lab/node_modules/yaml-language-server"
@@ -310,6 +311,14 @@ unpack_packages() ( # DIRECTORY PACKAGE...
 
 # The agents of DRBD and Pacemaker are only unpacked. A test reads which cluster tools they call.
 install_pacemaker-agents() { unpack_packages agent-lab drbd-utils pacemaker-resource-agents; }
+
+# Its package would take over the network of this machine. Only the nodes of a lab get its files.
+install_network-manager() {
+    local libraries
+    libraries=$(apt-get --simulate --no-install-recommends install network-manager | awk '$1 == "Inst" && $2 ~ /^lib/ { print $2 }')
+    # shellcheck disable=SC2086 # This is a list of package names.
+    unpack_packages network-manager-lab network-manager $libraries
+}
 
 # Its package would install Pacemaker.
 install_paf() { unpack_packages paf-lab resource-agents-paf; }

@@ -70,7 +70,7 @@ skip_without /usr/bin/ssh-keygen 'test(/^tests::signing::|^push::signatures::|^o
 skip_without /sbin/mkfs.xfs 'test(on_a_full_xfs)'
 skip_without /usr/bin/gpg-agent 'test(openpgp_signatures)'
 skip_without /lib/systemd/systemd 'test(/^services::(systemd|files|relocatable)::|^operate::advice::|^balancer::/) |
-    test(/^lifecycle::(upgrade|packages)::|^failure::chaos::/) |
+    test(/^lifecycle::(upgrade|packages)::|^failure::chaos::|::network_managers::/) |
     test(/a_unit_that_is_starting|a_restart_waits_neither/) | test(as_root_real_units) | test(each_local_group)'
 skip_without /usr/sbin/haproxy 'test(/^balancer::|haproxy_accepts/)'
 large skip_without /usr/bin/mariadb-backup 'test(/^databases::.*mariadb/)'
@@ -86,6 +86,7 @@ large skip_without /usr/bin/qemu-img 'test(an_archive_or_an_image)'
 large skip_without /usr/bin/chromedriver 'test(/^operate::console::/) | test(a_browser_has_its_screen)'
 large skip_without target/axe.min.js 'test(/^operate::console::/) | test(a_browser_has_its_screen)'
 large skip_without target/agent-lab/usr 'test(/every_tool_that_an_agent_calls|drbdadm_takes/)'
+large skip_without target/network-manager-lab/usr 'test(routine_of_network_manager)'
 large skip_without target/bmc-lab/bin/sushy-emulator 'test(/^bmc::.*redfish/)'
 large skip_without target/ci-lab/bin/sops 'test(/no_log_output_or_file_has_a_secret|^push::stored_secrets::|pre_commit_itself/)'
 large skip_without target/schema-lab/bin/check-jsonschema 'test(/^ci::the_(workflow|template|hosts)/) | test(check_jsonschema)'

@@ -28,7 +28,7 @@ spec:
     /usr/local/sbin/bind-mydns: { template: control.sh.j2, mode: "0755" }
   check: [/usr/local/sbin/bind-mydns, check]
   onChange: [/usr/local/sbin/bind-mydns, reload]
-  health: { command: [/usr/local/sbin/bind-mydns, health] }
+  health: { command: [/usr/local/sbin/bind-mydns, health], interval: 2s }
 ---
 apiVersion: hafen/v1alpha1
 kind: Clone

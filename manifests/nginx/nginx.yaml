@@ -22,4 +22,4 @@ spec:
     /usr/local/sbin/nginx-shop: { template: control.sh.j2, mode: "0755" }
   check: [/usr/local/sbin/nginx-shop, check]
   onChange: [/usr/local/sbin/nginx-shop, reload]
-  health: { http: "https://127.0.0.1/" }
+  health: { http: "https://127.0.0.1/", interval: 2s }

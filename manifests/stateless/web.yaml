@@ -8,4 +8,4 @@ spec:
   agent: systemd:nginx
   address: 10.77.0.100/24
   stateless: true
-  health: { http: "http://127.0.0.1/" }
+  health: { http: "http://127.0.0.1/", interval: 2s }

@@ -11,7 +11,7 @@
 //! `cgroup` and `exit_watcher` (detect the end of a service at once), `ocf` (environment of an agent), `redact`
 //! (removes secrets from output), `systemd`, `fence` and `redfish`, `catalogue` (which agents are installed), `shim`
 //! (Pacemaker's tools as agents call them), `files` (rendered files on this disk), `guest` (libvirt, volumes and DRBD),
-//! `gate` (packet filter rules) and `haproxy`, `runner` (connects all of these).
+//! `address` (floating addresses), `gate` (packet filter rules) and `haproxy`, `runner` (connects all of these).
 //!
 //! Invariants: every action except a monitor or probe is recorded on disk before its program runs. A time-out ends the
 //! whole process group and gives [`ExecStatus::TimedOut`](hafen_model::ExecStatus), never a guess. No output contains a
@@ -56,7 +56,7 @@ mod systemd;
 mod tests;
 mod watchdog;
 
-pub use address::leases::{AddAddressError, IP_SHIM, add_with_lifetime};
+pub use address::announcer::{Announcer, find_conflicts};
 pub use address::links::LinkWatcher;
 pub use address::probe::{AddressProbe, AddressStatus, probe_addresses};
 pub use catalogue::{Catalogue, read_catalogue};

@@ -11,12 +11,25 @@ const ATTRIBUTE_HEADER_BYTES: usize = 4;
 const ALIGNMENT: usize = 4;
 /// The kernel sends no larger part of a list.
 const RECEIVE_BUFFER_BYTES: usize = 32 * 1024;
+/// A list takes a millisecond, so it rarely meets a change twice.
+const MAX_DUMP_TRIES: usize = 10;
 
 pub(crate) struct NetlinkSocket(OwnedFd);
 
 impl NetlinkSocket {
     pub fn open(protocol: SockProtocol) -> io::Result<Self> {
         Ok(Self(socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?))
+    }
+
+    /// Returns the payloads of a whole list. A change between two of its parts could hide an entry, so it is read again.
+    pub fn dump(&self, kind: u16, payload: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+        for _ in 1..MAX_DUMP_TRIES {
+            match self.request(kind, libc::NLM_F_DUMP, payload) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                result => return result,
+            }
+        }
+        self.request(kind, libc::NLM_F_DUMP, payload)
     }
 
     /// Returns the payloads of the replies.
@@ -30,18 +43,21 @@ impl NetlinkSocket {
         send(self.0.as_raw_fd(), &message, MsgFlags::empty())?;
 
         let mut replies = Vec::new();
+        let mut is_inconsistent = false;
         let mut buffer = vec![0; RECEIVE_BUFFER_BYTES];
         loop {
             // The kernel queues each part before it returns from the previous call, so there is nothing to wait for.
             let received_count = recv(self.0.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT)?;
             let mut rest = &buffer[..received_count];
-            while let Some((kind, payload)) = take_message(&mut rest) {
+            while let Some(Message { kind, flags, payload }) = take_message(&mut rest) {
+                is_inconsistent |= flags & libc::NLM_F_DUMP_INTR != 0;
                 if kind != libc::NLMSG_DONE && kind != libc::NLMSG_ERROR {
                     replies.push(payload.to_vec());
                     continue;
                 }
                 return match bytes_at(payload, 0).map(i32::from_ne_bytes) {
                     Some(code @ ..0) => Err(io::Error::from_raw_os_error(-code)),
+                    Some(_) | None if is_inconsistent => Err(io::ErrorKind::Interrupted.into()),
                     Some(_) | None => Ok(replies),
                 };
             }
@@ -49,10 +65,27 @@ impl NetlinkSocket {
     }
 }
 
-fn take_message<'a>(bytes: &mut &'a [u8]) -> Option<(i32, &'a [u8])> {
+struct Message<'a> {
+    kind: i32,
+    flags: i32,
+    payload: &'a [u8],
+}
+
+fn take_message<'a>(bytes: &mut &'a [u8]) -> Option<Message<'a>> {
     let length = u32::from_ne_bytes(bytes_at(bytes, 0)?) as usize;
-    let kind = u16::from_ne_bytes(bytes_at(bytes, 4)?);
-    Some((kind.into(), take_payload(bytes, MESSAGE_HEADER_BYTES, length)?))
+    let kind = u16::from_ne_bytes(bytes_at(bytes, 4)?).into();
+    let flags = u16::from_ne_bytes(bytes_at(bytes, 6)?).into();
+    Some(Message { kind, flags, payload: take_payload(bytes, MESSAGE_HEADER_BYTES, length)? })
+}
+
+/// The value of the first attribute of this kind.
+pub(crate) fn find_attribute(mut attributes: &[u8], wanted_kind: u16) -> Option<&[u8]> {
+    while let Some((kind, value)) = take_attribute(&mut attributes) {
+        if kind == wanted_kind {
+            return Some(value);
+        }
+    }
+    None
 }
 
 pub(crate) fn take_attribute<'a>(bytes: &mut &'a [u8]) -> Option<(u16, &'a [u8])> {

@@ -266,6 +266,7 @@ pub mod tests {
             health: None,
             gate: None,
             is_leased: false,
+            is_health_check_only: false,
         }
     }
 

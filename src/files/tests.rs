@@ -266,7 +266,7 @@ fn files_that_load_but_make_their_service_unhealthy_are_rolled_back() {
         let mut sets = file_sets(&id, &[("/etc/a", text)]);
         sets.sets.get_mut(&id).unwrap().on_change = OnChange::Command(vec!["/elsewhere".into()]);
         let method = HealthCheckMethod::Command(vec!["/etc/a".into()]);
-        let health = Some(HealthCheck { method, timeout: HealthCheck::DEFAULT_TIMEOUT, failures: 1 });
+        let health = Some(HealthCheck { failures: 1, ..HealthCheck::new(method) });
         sets.sets.insert(db_set_id(), FileSet { health, ..FileSet::default() });
         reconcile_job(&id, sets).run(&mut host).status
     };

@@ -8,6 +8,7 @@ use super::findings::{Code, FindingReport};
 use super::generated::{document_roots_of_kind, new_document};
 use super::schema::structure::to_json;
 use super::yaml::tree::{YamlDocument, YamlNode, YamlValue};
+use hafen_model::spec::address::ADDRESS_AGENT;
 use hafen_model::{Kind, Resource, Spec};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,7 +125,7 @@ fn generate_address_documents(
     let address_name = address_resource_name(resource.name()?, index);
     let service_name = clone.unwrap_or(resource).name()?;
 
-    let mut address_spec = json!({ "agent": "ocf:heartbeat:IPaddr2", "params": { "ip": ip } });
+    let mut address_spec = json!({ "agent": ADDRESS_AGENT, "params": { "ip": ip } });
     if let Some(prefix) = prefix {
         address_spec["params"]["cidr_netmask"] = prefix.to_string().into();
     }

@@ -64,6 +64,7 @@ pub use spec::constraint::{
 pub use spec::constraint_sets::{ColocationSet, ColocationSets, OrderSet, OrderSets};
 pub use spec::dependencies::Dependencies;
 pub use spec::depth::{CHECK_LEVEL_VARIABLE, DeepMonitor, MonitorDepths, OCF_CHECK_LEVELS};
+pub use spec::file_sets::params::{ParamValue, Params};
 pub use spec::file_sets::{
     ActionFileHandling, CommandLine, Delimiters, FileSet, FileSetId, FileSetPart, FileSets, FileSource, FileStatus,
     OnChange, OnDrift, ServicePlacement, ServicePlacements, TemplateDialect, TemplateNode, TemplateService,
@@ -74,7 +75,6 @@ pub use spec::node::{
     FencingDevice, FencingPolicy, GitSource, NodeDefinition, NodeRole, Placement, Scoring, SiteCertificate,
 };
 pub use spec::pair::{Pair, TurnTiming};
-pub use spec::params::{ParamValue, Params};
 pub use spec::power_control::{non_power_fencing_method, parse_host_address};
 pub use spec::replication::{Database, DatabaseEngine, ReplicaLags, Replication};
 pub use spec::resource::{

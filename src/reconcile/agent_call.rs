@@ -25,8 +25,17 @@ pub(crate) struct AgentCall<'a> {
     /// Only for the action `notify`: which announced operation it is about, and whether it comes before or after that
     /// operation.
     pub notify_round: Option<CloneNotifyRound>,
-    /// Only for a monitor: whether this is the deep monitor, which checks more thoroughly and runs less often.
-    pub is_deep_monitor: bool,
+    /// Only for a monitor.
+    pub monitor_kind: MonitorKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MonitorKind {
+    Regular,
+    /// It checks more thoroughly, and runs less often.
+    Deep,
+    /// A health check with an interval of its own. The agent does not run.
+    HealthCheck,
 }
 
 /// One round of `notify` calls, before or after an announced operation on a clone. Each replica is notified once per
@@ -55,7 +64,7 @@ impl<'a> AgentCall<'a> {
             epoch: None,
             role: Role::Started,
             notify_round: None,
-            is_deep_monitor: false,
+            monitor_kind: MonitorKind::Regular,
         }
     }
 
@@ -89,6 +98,7 @@ impl<'a> AgentCall<'a> {
             legacy_reload: files.is_some() || self.uses_legacy_reload(&cx.state),
             files,
             health: cx.state.health_check_for(self.key, self.kind).cloned().map(Box::new),
+            is_health_check_only: self.kind == ActionKind::Monitor && self.monitor_kind == MonitorKind::HealthCheck,
             gate: gate_for_action(&cx.state, self.key, self.kind).map(Box::new),
             is_leased: cx.own_claim(self.key).is_some_and(|claim| has_lifetime(cx, self.key, claim)),
         })
@@ -108,7 +118,7 @@ impl<'a> AgentCall<'a> {
             return ActionSettings { interval: Duration::ZERO, timeout, depth: None };
         }
         let check_levels = monitor_depths(state, self.key);
-        if self.is_deep_monitor
+        if self.monitor_kind == MonitorKind::Deep
             && let Some(DeepMonitor { interval, timeout, depth }) = check_levels.deep_monitor
         {
             return ActionSettings { interval, timeout, depth: Some(depth) };

@@ -66,6 +66,7 @@ pub use hafen_state::node_local::{
 pub use log_progress::{LogLag, ProgressSnapshot};
 pub use node::Node;
 pub use observations::LostLinks;
+pub use observations::check_reports::ExternalCheckResult;
 pub use observations::symptoms::{BackendSample, FailedCheck, SymptomDetector};
 pub use pair::{CONFIRMATION_LIFETIME, DiskAccessResult, PairEffect, PairEvent};
 #[doc(hidden)]
@@ -193,6 +194,10 @@ pub enum NodeEvent {
     Pair(PairEvent),
     /// All interfaces that have no carrier now, and all routers that do not answer.
     LostLinks(LostLinks),
+    /// One health check of an external service has ended on this node.
+    ExternalCheckFinished { resource: ResourceId, result: ExternalCheckResult },
+    /// All addresses of this node for which another machine answers, each with the hardware address of that machine.
+    AddressConflicts(std::collections::BTreeMap<std::net::IpAddr, String>),
     /// All resources whose last health check on this node has failed.
     FailingChecks(BTreeSet<ResourceId>),
     /// What this node now finds wrong with the instances under verification.

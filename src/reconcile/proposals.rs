@@ -49,6 +49,7 @@ pub(crate) enum ProposalTag {
     DiskWin,
     FencingLatency,
     Observations,
+    CheckReport,
     /// An operation under a claim.
     Op(ClaimKey),
     Probe(ResourceId),
@@ -82,6 +83,7 @@ impl ProposalTag {
             | Self::FencingLatency
             | Self::Lease
             | Self::Observations
+            | Self::CheckReport
             | Self::FileReport(_)
             | Self::InSync(_)
             | Self::Position(_)

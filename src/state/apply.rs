@@ -331,6 +331,12 @@ impl State {
             Command::Observations { node, incarnation, observations } => {
                 self.apply_observations(ctx, node, incarnation, observations)
             }
+            Command::ConfirmLinks { node, incarnation, seen_index } => {
+                self.apply_link_confirmation(node, incarnation, *seen_index)
+            }
+            Command::ReportChecks { node, incarnation, report } => {
+                self.apply_check_report(ctx, node, incarnation, report)
+            }
             Command::CorrectClock { leader, from_ms, to_ms } => {
                 self.apply_clock_correction(ctx, leader, *from_ms, *to_ms)
             }

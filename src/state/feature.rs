@@ -204,6 +204,10 @@ pub enum Feature {
     RollbackEndsHold,
     /// After an accepted loss, a running replica rejoins unless its position shows that it is not ahead.
     AcceptedLossRejoinsReplicas,
+    /// A lost link moves a service only to a node that has confirmed its own links since.
+    LinkConfirmations,
+    /// Nodes report the checks of external services and of their addresses. A health check may have its own interval.
+    CheckReports,
 }
 
 impl Feature {
@@ -304,6 +308,8 @@ impl Feature {
             | Self::CommitsRecordPrimaries
             | Self::RollbackEndsHold
             | Self::AcceptedLossRejoinsReplicas
+            | Self::LinkConfirmations
+            | Self::CheckReports
             | Self::LostReplicasHoldNothingUp => 6,
         }
     }

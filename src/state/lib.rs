@@ -109,6 +109,7 @@ pub use event::{Event, EventKind};
 pub use feature::Feature;
 pub use hypothesis::Hypothesis;
 pub use nodes::admission::{AdmittedNode, StoredToken, StoredTokenRole};
+pub use nodes::check_reports::{CheckReport, ExternalCheckStatus};
 pub use nodes::devices::MAX_REASON_CHARS as MAX_DEVICE_ERROR_CHARS;
 pub use nodes::earlier_probes::EarlierProbe;
 pub use nodes::feature_level::needs_finished_upgrade;
@@ -332,6 +333,13 @@ pub struct State {
     /// The log entry since which each suspect node is suspect. Stored since format 6.
     #[serde(skip)]
     pub suspect_since: BTreeMap<NodeId, LogIndex>,
+    /// The nodes that have not confirmed their links since another node lost one, each with the entry of that loss.
+    /// Stored since format 6.
+    #[serde(skip)]
+    pub awaited_link_confirmations: BTreeMap<NodeId, LogIndex>,
+    /// Stored since format 6.
+    #[serde(skip)]
+    pub check_reports: BTreeMap<NodeId, CheckReport>,
     /// The claims of stateless services that depend on the lease of each node. Stored since format 5.
     #[serde(skip)]
     pub leases: BTreeMap<NodeId, NodeLease>,

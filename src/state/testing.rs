@@ -116,6 +116,11 @@ impl TestCluster {
         self.spec.resources.get_mut(name).unwrap()
     }
 
+    pub fn add_health_check(&mut self, name: &str) -> &mut HealthCheck {
+        let file_set = Arc::make_mut(&mut self.spec.files).sets.entry(FileSetId::Resource(name.into())).or_default();
+        file_set.health.insert(HealthCheck::new(HealthCheckMethod::Tcp("127.0.0.1:80".into())))
+    }
+
     pub fn probe_all(&mut self) -> &mut Self {
         let nodes: Vec<NodeId> = self.state.nodes.keys().cloned().collect();
         let resources: Vec<ResourceId> = self.spec.resources.keys().cloned().collect();

@@ -3,12 +3,13 @@
 //! Each cell has a new lab, and the labs of a row run at the same time. `ROUNDS=3` repeats each row, and `ROW=cable`
 //! selects rows by a part of their name.
 
+mod addresses;
 mod rows;
 mod stacks;
 mod stateless;
 
 use hafen_harness::cluster::{Cluster, VIP};
-use hafen_harness::lab::{ProbeKind, ProbeReport};
+use hafen_harness::lab::{Node, ProbeKind, ProbeReport};
 use rows::Fault;
 use stacks::Stack;
 use std::fmt;
@@ -112,9 +113,14 @@ fn measure_cell(stack: Stack, node_count: usize, fault: Fault, age: Duration, st
 }
 
 fn measure_outage(cluster: &Cluster, stack: Stack, fault: Fault) -> Outage {
+    measure_outage_after(cluster, |active_node| fault.cause(cluster, stack, active_node))
+}
+
+/// `cause` gets the active node, and returns the time from which the outage counts.
+fn measure_outage_after(cluster: &Cluster, cause: impl FnOnce(Node<'_>) -> Instant) -> Outage {
     let active_node = cluster.serving_node().expect("it is served");
     let probe = cluster.lab.probe(&format!("{VIP}:80"), ProbeKind::Http);
-    let counted_from = fault.cause(cluster, stack, cluster.lab.node(&active_node));
+    let counted_from = cause(cluster.lab.node(&active_node));
     let mut last_failure_at = Instant::now();
     while last_failure_at.elapsed() < STABLE_PERIOD {
         let asked_at = Instant::now();

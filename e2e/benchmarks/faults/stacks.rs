@@ -7,7 +7,7 @@ use hafen_harness::manifests::{as_pair, base_manifests, document, edit, example}
 use hafen_harness::units::write_file;
 
 /// hafen would treat the unknown `fence_lab` as the agent of a hypervisor.
-const INSTALL_AGENTS: &str =
+pub const INSTALL_AGENTS: &str =
     "ln -sfn fence_lab /usr/sbin/fence_apc && install -D /opt/lab/Web /usr/lib/ocf/resource.d/lab/Web";
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,22 +1,18 @@
 //! Finds the network interfaces that floating addresses and guests need, and that have no link or reach no router.
 
-use super::{InterfaceAddress, interface_addresses};
-use hafen_model::{ResourceId, Spec};
+use super::netlink::NetworkChanges;
+use super::network::Network;
+use hafen_model::{Resource, ResourceId, Spec};
 use hafen_state::ClientLink;
-use nix::sys::socket::{AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 
 const INTERFACES_DIR: &str = "/sys/class/net";
 
 pub struct LinkWatcher {
-    /// The kernel announces changes of links and addresses here.
-    netlink: AsyncFd<OwnedFd>,
+    changes: NetworkChanges,
     /// The interface in whose subnet each floating address was last seen. NetworkManager and systemd-networkd remove
     /// the addresses of an interface that has lost its link.
     known_interfaces: BTreeMap<IpAddr, String>,
@@ -24,24 +20,14 @@ pub struct LinkWatcher {
 }
 
 impl LinkWatcher {
-    #[allow(unsafe_code, reason = "tokio has no safe way to watch a file descriptor")]
     pub fn new() -> io::Result<Self> {
-        use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR, RTMGRP_LINK};
-        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        let netlink = socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkRoute)?;
-        let groups = RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR;
-        bind(netlink.as_raw_fd(), &NetlinkAddr::new(0, groups.unsigned_abs()))?;
-        // SAFETY: the AsyncFd owns the descriptor, so the descriptor stays open as long as the AsyncFd exists.
-        let netlink = unsafe { AsyncFd::register_with_interest(netlink, Interest::READABLE) }?;
-        Ok(Self { netlink, known_interfaces: BTreeMap::new(), network_cards: NetworkCards::default() })
+        let changes = NetworkChanges::subscribe()?;
+        Ok(Self { changes, known_interfaces: BTreeMap::new(), network_cards: NetworkCards::default() })
     }
 
     /// Returns when a link or an address may have changed since the last call.
     pub async fn changed(&self) -> io::Result<()> {
-        self.netlink.readable().await?.clear_ready();
-        // The contents do not matter, and so neither do the messages that a full buffer has dropped.
-        while let Ok(_) | Err(nix::Error::ENOBUFS) = recv(self.netlink.as_raw_fd(), &mut [0], MsgFlags::empty()) {}
-        Ok(())
+        self.changes.next().await
     }
 
     /// Takes over what a previous daemon has found out about an address.
@@ -56,13 +42,12 @@ impl LinkWatcher {
         spec: &Spec,
         silent_routers: &BTreeSet<IpAddr>,
     ) -> BTreeMap<ClientLink, BTreeSet<ResourceId>> {
-        let local_addresses = interface_addresses().unwrap_or_default();
+        let network = Network::read().ok();
         let mut lost_links: BTreeMap<ClientLink, BTreeSet<ResourceId>> = BTreeMap::new();
-        for (interface, resources) in self.users_by_interface(spec, &local_addresses) {
+        for (interface, resources) in self.users_by_interface(spec, network.as_ref()) {
             let mut routers = spec.cluster.routers();
-            routers.retain(|router| {
-                self.interface_for(*router, &local_addresses).is_none_or(|other| without_label(&other) == interface)
-            });
+            routers
+                .retain(|router| self.interface_for(*router, network.as_ref()).is_none_or(|other| other == interface));
             let interface_dir = Path::new(INTERFACES_DIR).join(&interface);
             if self.network_cards.was_removed_from(&interface_dir) || has_lost_link(&interface_dir) {
                 lost_links.insert(ClientLink::Interface(interface), resources);
@@ -75,31 +60,33 @@ impl LinkWatcher {
         lost_links
     }
 
-    /// The floating addresses that this node lacks, although it has their network.
-    pub fn missing_addresses<'a>(&self, spec: &'a Spec) -> BTreeSet<&'a ResourceId> {
-        let local_addresses = interface_addresses().unwrap_or_default();
-        let mut missing = BTreeSet::new();
-        for (name, resource) in &spec.resources {
-            let Some(address) = resource.floating_address() else { continue };
-            let has_network = resource.params.contains_key("nic")
-                || local_addresses.iter().any(|local| local.is_in_same_subnet(address));
-            if has_network && local_addresses.iter().all(|local| local.address != address) {
-                missing.insert(name);
+    /// Those of these addresses that the node lacks although it has their network, or that precede its own address.
+    pub fn addresses_to_repair<'a>(
+        &self,
+        spec: &Spec,
+        names: impl Iterator<Item = &'a ResourceId>,
+    ) -> BTreeSet<&'a ResourceId> {
+        let mut faulty = BTreeSet::new();
+        let Ok(network) = Network::read() else { return faulty };
+        let floating = BTreeSet::from_iter(spec.resources.values().filter_map(Resource::floating_address));
+        for name in names {
+            let Some(settings) = spec.resources.get(name).and_then(Resource::address_settings) else { continue };
+            let is_faulty = match network.copies_of(&settings).first() {
+                Some(local) => network.precedes_own_address(local, |other| floating.contains(&other)),
+                None => network.locate(&settings).is_ok(),
+            };
+            if is_faulty {
+                faulty.insert(name);
             }
         }
-        missing
+        faulty
     }
 
-    fn users_by_interface(
-        &mut self,
-        spec: &Spec,
-        local_addresses: &[InterfaceAddress],
-    ) -> BTreeMap<String, BTreeSet<ResourceId>> {
+    fn users_by_interface(&mut self, spec: &Spec, network: Option<&Network>) -> BTreeMap<String, BTreeSet<ResourceId>> {
         let mut users: BTreeMap<String, BTreeSet<ResourceId>> = BTreeMap::new();
         for (name, resource) in &spec.resources {
             let Some(address) = resource.floating_address() else { continue };
-            let interface =
-                resource.params.get("nic").cloned().or_else(|| self.interface_for(address, local_addresses));
+            let interface = resource.params.get("nic").cloned().or_else(|| self.interface_for(address, network));
             if let Some(interface) = interface {
                 users.entry(without_label(&interface).to_owned()).or_default().insert(name.clone());
             }
@@ -113,10 +100,9 @@ impl LinkWatcher {
         users
     }
 
-    /// The interface that has this address, or else the one with the smallest subnet that contains it.
-    fn interface_for(&mut self, address: IpAddr, local_addresses: &[InterfaceAddress]) -> Option<String> {
-        if let Some(local) = InterfaceAddress::best_for(address, local_addresses) {
-            self.known_interfaces.insert(address, local.interface.clone());
+    fn interface_for(&mut self, address: IpAddr, network: Option<&Network>) -> Option<String> {
+        if let Some(interface) = network.and_then(|network| network.interface_for(address)) {
+            self.known_interfaces.insert(address, interface.name);
         }
         self.known_interfaces.get(&address).cloned()
     }
@@ -151,6 +137,17 @@ fn has_lost_link(interface_dir: &Path) -> bool {
         return !interface_dir.join("brif").exists() && lacks_carrier(interface_dir);
     }
     lacks_carrier(interface_dir) || uplinks.iter().all(|uplink| has_lost_link(uplink))
+}
+
+/// How often an interface, and those below it, have lost or got their carrier.
+pub(super) fn carrier_change_count(interface: &str) -> u64 {
+    let mut count = 0;
+    let mut interface_dirs = vec![Path::new(INTERFACES_DIR).join(interface)];
+    while let Some(dir) = interface_dirs.pop() {
+        count += fs::read_to_string(dir.join("carrier_changes")).unwrap_or_default().trim().parse().unwrap_or(0);
+        interface_dirs.extend(uplinks_of(&dir));
+    }
+    count
 }
 
 /// The directories of the interfaces below this one, without the ports of guests and containers.

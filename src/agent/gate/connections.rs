@@ -13,9 +13,16 @@ const OPEN_STATES: [&str; 6] = ["syn-recv", "established", "close-wait", "fin-wa
 pub struct ConnectionFilter<'a> {
     /// None selects every local address.
     pub address: Option<IpAddr>,
-    pub ports: &'a BTreeSet<u16>,
+    pub ports: PortFilter<'a>,
     /// An empty list selects every client.
     pub clients: &'a [IpAddr],
+}
+
+/// Selects connections by their local port.
+#[derive(Debug, Clone, Copy)]
+pub enum PortFilter<'a> {
+    Only(&'a BTreeSet<u16>),
+    Except(&'a BTreeSet<u16>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,16 +54,22 @@ impl ConnectionFilter<'_> {
     }
 
     fn expression(self) -> String {
-        let ports: Vec<String> = self.ports.iter().map(|port| format!("sport = :{port}")).collect();
-        let mut expression = format!("( {} )", ports.join(" or "));
+        let mut conditions = Vec::new();
+        match self.ports {
+            PortFilter::Only(ports) => {
+                let ports: Vec<String> = ports.iter().map(|port| format!("sport = :{port}")).collect();
+                conditions.push(format!("( {} )", ports.join(" or ")));
+            }
+            PortFilter::Except(ports) => conditions.extend(ports.iter().map(|port| format!("sport != :{port}"))),
+        }
         if let Some(address) = self.address {
-            expression += &format!(" and src [{address}]");
+            conditions.push(format!("src [{address}]"));
         }
         if !self.clients.is_empty() {
             let clients: Vec<String> = self.clients.iter().map(|client| format!("dst [{client}]")).collect();
-            expression += &format!(" and ( {} )", clients.join(" or "));
+            conditions.push(format!("( {} )", clients.join(" or ")));
         }
-        expression
+        conditions.join(" and ")
     }
 }
 
@@ -87,7 +100,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server_address = listener.local_addr().unwrap();
         let ports = BTreeSet::from([server_address.port()]);
-        let filter = ConnectionFilter { address: Some(server_address.ip()), ports: &ports, clients: &[] };
+        let filter =
+            ConnectionFilter { address: Some(server_address.ip()), ports: PortFilter::Only(&ports), clients: &[] };
         assert_eq!(filter.list().await.unwrap(), OpenConnections::None);
 
         let mut client = TcpStream::connect(server_address).unwrap();

@@ -76,8 +76,10 @@ impl GateRules {
         delivery.add().await
     }
 
-    pub fn has_local_delivery(&self, instance: &InstanceId) -> bool {
-        self.read_record(&self.table_name(instance)).is_some_and(|record| record.local_delivery.is_some())
+    /// The ports whose connections go on although the address of this instance has left.
+    pub fn locally_delivered_ports(&self, instance: &InstanceId) -> BTreeSet<u16> {
+        let delivery = self.read_record(&self.table_name(instance)).and_then(|record| record.local_delivery);
+        delivery.map(|delivery| delivery.ports).unwrap_or_default()
     }
 
     /// The lowest count of a [`Ruleset::Count`].

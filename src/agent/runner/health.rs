@@ -1,8 +1,9 @@
 //! Adds a resource's health check to its actions.
 //!
 //! A start, promotion or reload succeeds only when the check has passed. A monitor fails when the check has failed
-//! several times in a row, unless it fails on all instances. Probes and stops ignore the check, so its failure never
-//! shows that a service is stopped. A check that cannot be run changes no outcome, and is reported as a warning.
+//! several times in a row, unless it fails on all instances. A check with an interval of its own runs between the
+//! monitors instead. Probes and stops ignore the check, so its failure never shows that a service is stopped. A check that
+//! cannot be run changes no outcome, and is reported as a warning.
 
 use super::roles::FAILED_PROMOTED;
 use super::{AgentRunner, RunnerInner};
@@ -124,6 +125,7 @@ impl RunnerInner {
         }
         let deadline = started_at + request.timeout;
         let failure = match request.kind {
+            ActionKind::Monitor if request.health.as_ref().is_some_and(|check| check.interval.is_some()) => None,
             ActionKind::Monitor => self.check_health_for_monitor(request, &check).await,
             ActionKind::Start | ActionKind::Promote => self.wait_until_healthy(request, deadline).await,
             ActionKind::Reload => {
@@ -142,6 +144,18 @@ impl RunnerInner {
             request.kind == ActionKind::Promote || outcome.monitor_result() == MonitorResult::RunningPromoted;
         let status = if is_promoted { FAILED_PROMOTED } else { ExecStatus::Exited(1) };
         let output = self.redact_output(request, failure, Vec::new());
+        AgentOutcome { status, output, duration: started_at.elapsed() }
+    }
+
+    /// Runs the check without the agent. It exits with 0 unless the instance has failed.
+    pub(super) async fn run_health_check_only(&self, request: &AgentRequest) -> AgentOutcome {
+        let started_at = Instant::now();
+        let failure = match self.health_check_for(request) {
+            Some(check) => self.check_health_for_monitor(request, &check).await,
+            None => None,
+        };
+        let status = ExecStatus::Exited(i32::from(failure.is_some()));
+        let output = self.redact_output(request, failure.unwrap_or_default(), Vec::new());
         AgentOutcome { status, output, duration: started_at.elapsed() }
     }
 

@@ -9,13 +9,14 @@
 //! Only the `off` of a fencing device does not.
 
 mod action_secrets;
+mod addresses;
 mod config;
+mod external;
 mod file_sets;
 mod gates;
 mod guests;
 mod health;
 mod interrupted;
-mod leases;
 mod libraries;
 mod locks;
 mod mounts;
@@ -39,12 +40,12 @@ use super::process_info::ProcessInfo;
 use super::redact::{redact, secret_values};
 use super::secrets::{self, DecryptedSecrets};
 use super::systemd::{MountConditions, ReloadMethod, Systemd, UnitLogEntry, UnitLogError, UnusableUnit};
-use crate::address::leases::AddressLeases;
-use crate::address::{describe_missing_network, wait_for_network};
+use crate::address::floating::FloatingAddresses;
+use crate::address::{missing_network, wait_for_network};
 use crate::child::safe_paths;
 use crate::exit_watcher::{ExitWatchers, ProcessDeath};
 use action_secrets::ActionSecrets;
-use hafen_model::compat::{QUOTED_OUTPUT_SEPARATOR, THIS_NODE_PHRASE};
+use hafen_model::compat::THIS_NODE_PHRASE;
 use hafen_model::{
     ActionKind, AgentOutcome, AgentRef, AgentRequest, Balancer, ExecStatus, FileSetId, InstanceId, OnChange,
 };
@@ -78,7 +79,7 @@ struct RunnerInner {
     file_host: LocalFileHost,
     off_readings: OffReadings,
     gates: gates::Gates,
-    address_leases: AddressLeases,
+    addresses: Arc<FloatingAddresses>,
     guests: guests::GuestRunnerState,
     health_records: health::HealthRecords,
     /// The file sets of the newest commit, which have its health checks. `None` until the daemon has passed them.
@@ -100,6 +101,20 @@ struct ActionResult {
 impl ActionResult {
     fn new(status: ExecStatus, output: String) -> Self {
         Self { status, output, survivors: Vec::new() }
+    }
+
+    fn succeeded() -> Self {
+        Self::new(ExecStatus::Exited(0), String::new())
+    }
+
+    /// OCF 1.1, exit status 7.
+    fn not_running() -> Self {
+        Self::new(ExecStatus::Exited(7), String::new())
+    }
+
+    /// OCF 1.1, exit status 3.
+    fn unimplemented(kind: ActionKind) -> Self {
+        Self::new(ExecStatus::Exited(3), format!("this resource has no action `{kind}`"))
     }
 
     /// The result of an action that failed outside of the agent. It has exit code 1, OCF's generic error.
@@ -134,9 +149,6 @@ impl AgentRunner {
         let agent_runs_dir = config.run_dir.join("agents");
         let agent_run_tracker = AgentRunTracker::open(agent_runs_dir.clone(), boot_id)
             .map_err(|source| AgentError::CreateDir { path: agent_runs_dir, source })?;
-        let lease_dir = config.run_dir.join("leases");
-        let address_leases = AddressLeases::new(lease_dir.clone())
-            .map_err(|source| AgentError::CreateDir { path: lease_dir, source })?;
         let journal = Arc::new(journal);
         let systemd = Arc::new(Systemd::new());
         let store = Arc::new(FileSetStore::new(&config.data_dir, &config.run_dir));
@@ -152,7 +164,7 @@ impl AgentRunner {
             file_set_locks: Default::default(),
             applied_mount_conditions: Default::default(),
             gates: gates::Gates::new(config.run_dir.join("gates")),
-            address_leases,
+            addresses: Arc::default(),
             guests: Default::default(),
             health_records: Default::default(),
             off_readings: Default::default(),
@@ -172,6 +184,9 @@ impl AgentRunner {
 
     /// Runs one action, and returns when it has ended or timed out. The action goes on if the caller drops the future.
     pub async fn run(&self, request: AgentRequest) -> AgentOutcome {
+        if request.is_health_check_only {
+            return self.inner.run_health_check_only(&request).await;
+        }
         let inner = self.inner.clone();
         // Use a separate task: if the caller drops its future, the action and its journal entry must go on.
         match tokio::spawn(async move { inner.run_and_unblock_volumes(&request).await }).await {
@@ -258,11 +273,12 @@ impl RunnerInner {
     /// Repeats a monitor that has met a short gap in the network of its address.
     async fn run_across_network_gap(&self, request: &AgentRequest) -> AgentOutcome {
         let outcome = self.run_with_health_check(request).await;
-        let resource = &request.definition.resource;
-        if request.kind != ActionKind::Monitor || describe_missing_network(resource).is_none() {
+        if request.kind != ActionKind::Monitor || outcome.succeeded(ActionKind::Monitor) {
             return outcome;
         }
-        wait_for_network(resource).await;
+        let address = request.definition.resource.address_settings();
+        let Some(address) = address.filter(|address| missing_network(address).is_some()) else { return outcome };
+        wait_for_network(&address).await;
         self.run_with_health_check(request).await
     }
 
@@ -278,10 +294,15 @@ impl RunnerInner {
                 self.run_program(&request, JournalPolicy::Write, command::program(command, request.timeout)).await
             }
             _ if agent.is_built_in() => self.run_guest_action(&request).await,
+            _ if agent.is_external() => self.run_external_action(&request),
             (AgentRef::Ocf { provider, name }, _) => match self.decrypt_secrets(&request).await {
                 Ok(ActionSecrets { decrypted_secrets, warning }) => {
                     redacted_values = secrets::values_to_redact(&decrypted_secrets);
-                    let result = self.run_ocf_with_lease(&request, provider, name, &decrypted_secrets).await;
+                    let result = if agent.is_floating_address() {
+                        self.run_address_action(&request, provider, name, &decrypted_secrets).await
+                    } else {
+                        self.run_ocf(&request, provider, name, &decrypted_secrets, &[]).await
+                    };
                     ActionResult { output: warning + &result.output, ..result }
                 }
                 Err(error) => ActionResult::not_run(error),
@@ -296,13 +317,7 @@ impl RunnerInner {
         };
         let result = self.verify_unmounted(&request, started_at, result).await;
         let result = self.verify_no_hidden_files(&request, result).await;
-        let (status, mut output) = self.handle_leftover_processes(&request, agent, result).await;
-        if request.kind == ActionKind::Start
-            && matches!(status, ExecStatus::Exited(1..))
-            && let Some(cause) = describe_missing_network(&request.definition.resource)
-        {
-            output = format!("{cause}{QUOTED_OUTPUT_SEPARATOR}\n{output}");
-        }
+        let (status, output) = self.handle_leftover_processes(&request, agent, result).await;
         let output = self.redact_output(&request, output, redacted_values);
         let outcome = AgentOutcome { status, output, duration: started_at.elapsed() };
         if action_changes_service_state(request.kind) {

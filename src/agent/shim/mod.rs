@@ -18,7 +18,6 @@ pub use dampening::{AttributeWriteTiming, Dampening};
 pub use status::{ShimClusterStatus, ShimInstance, ShimStatusQuery};
 
 use super::AgentError;
-use crate::address::leases::{IP_SHIM, ip_shim_script};
 use error::UsageError;
 use hafen_fs::FileMode;
 use hafen_model::{NodeId, ResourceId};
@@ -249,7 +248,6 @@ pub fn install_shims(shim_dir: &Path, hafen_binary: &Path) -> Result<(), AgentEr
     }
     write_script(shim_dir, "pacemakerd", PACEMAKERD_STUB_SCRIPT)?;
     write_script(shim_dir, super::guest::FENCE_PEER_HANDLER, &super::guest::fence_peer_script(&escaped_binary_path))?;
-    write_script(shim_dir, IP_SHIM, &ip_shim_script(&escaped_binary_path))?;
     for name in SBIN_PROGRAMS_TO_SYMLINK {
         let real_path = Path::new("/usr/sbin").join(name);
         let link_path = shim_dir.join(name);

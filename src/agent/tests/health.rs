@@ -23,7 +23,8 @@ impl CheckedService {
     async fn run_within(&self, kind: ActionKind, timeout: Duration) -> AgentOutcome {
         let script = self.fixture.dir.path().join("health").display().to_string();
         let method = HealthCheckMethod::Command(vec!["sh".into(), script]);
-        let health = Some(Box::new(HealthCheck { method, timeout: Duration::from_secs(30), failures: 2 }));
+        let health =
+            Some(Box::new(HealthCheck { timeout: Duration::from_secs(30), failures: 2, ..HealthCheck::new(method) }));
         let action = request(kind, InstanceId::plain("d"), resource("ocf:heartbeat:Dummy", &[]), None);
         self.fixture.runner.run(AgentRequest { health, timeout, ..action }).await
     }
@@ -57,7 +58,7 @@ async fn a_waiting_start_uses_the_check_of_a_newer_commit() {
             tokio::task::yield_now().await;
         }
         let method = HealthCheckMethod::Command(vec!["true".into()]);
-        let health = Some(HealthCheck { method, timeout: Duration::from_secs(30), failures: 2 });
+        let health = Some(HealthCheck { timeout: Duration::from_secs(30), failures: 2, ..HealthCheck::new(method) });
         let sets = [(FileSetId::Resource("d".into()), FileSet { health, ..FileSet::default() })].into();
         service.fixture.runner.set_deployed_health_checks(FileSets { sets, ..FileSets::default() }.into());
     };

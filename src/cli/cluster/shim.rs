@@ -35,10 +35,6 @@ fn should_forward_env_var(name: &str) -> bool {
 }
 
 pub async fn run(args: &ShimArgs, context: &CliContext) -> Result<Exit, CliError> {
-    if args.name == hafen_agent::IP_SHIM {
-        writeln!(std::io::stderr(), "{}", hafen_agent::add_with_lifetime(&args.arguments))?;
-        std::process::exit(1);
-    }
     let client = context.client_for_socket(args.socket.clone())?;
     let environment: BTreeMap<String, String> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))

@@ -4,6 +4,7 @@
 //! without renewing leases, and a daemon that fails at every start is as silent as one that never starts. The other
 //! nodes count that silence, so nothing before the event loop may wait for a service, or need room on the disk.
 
+mod clients;
 pub(crate) mod deleted_libraries;
 pub(crate) mod disk;
 pub(crate) mod effects;
@@ -14,7 +15,6 @@ mod grants_file;
 mod guests;
 mod latency;
 pub(crate) mod lease_rounds;
-mod links;
 mod outage_file;
 pub(crate) mod pacemaker;
 pub(crate) mod pair;
@@ -280,7 +280,10 @@ fn spawn_background_tasks(
     tasks.spawn("deleted libraries", deleted_libraries::collect_periodically(daemon.clone()));
     tasks.spawn("guests", guests::look_after_guests(daemon.clone()));
     tasks.spawn("latencies", latency::watch_latencies(daemon.clone()));
-    tasks.spawn("links", links::watch_links(daemon.clone()));
+    tasks.spawn("links", clients::links::watch_links(daemon.clone()));
+    tasks.spawn("announcements", clients::addresses::announce(daemon.clone()));
+    tasks.spawn("address conflicts", clients::addresses::watch_conflicts(daemon.clone()));
+    tasks.spawn("external checks", clients::external_checks::follow_target(daemon.clone()));
     tasks.spawn("free space of databases", disk::watch_databases(daemon.clone()));
     tasks.spawn("free space", disk::watch_free_space(daemon.clone(), data_dir.to_owned()));
 

@@ -11,7 +11,7 @@ use hafen_model::compat;
 use hafen_model::duration;
 use hafen_model::{ActionKind, AgentOutcome, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, ResourceId};
 use hafen_state::port::Log;
-use hafen_state::{ClaimKey, OperationHistory, State};
+use hafen_state::{ClaimKey, ExternalCheckStatus, OperationHistory, State};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -136,6 +136,9 @@ fn members_of<'a>(state: &'a State, resource: &'a ResourceId) -> Vec<&'a Resourc
 /// The last output of an instance's agent on this node.
 pub(crate) fn local_agent_output(daemon: &Daemon, instance: InstanceId) -> Result<OutputView, ApiError> {
     let state = daemon.log().state();
+    if let Some(view) = external_check_output(&state, &instance.resource, &daemon.node_config().name) {
+        return Ok(view);
+    }
     let members = members_of(&state, &instance.resource);
     let Some((run, others)) = daemon.parts.agent_outputs.find(&instance, &members) else {
         return Err(no_output_error(&state, &instance, &members, &daemon.node_config().name));
@@ -163,6 +166,28 @@ pub(crate) fn local_agent_output(daemon: &Daemon, instance: InstanceId) -> Resul
         at_ms: run.ended_at_ms,
         status: status_text,
         output: run.outcome.output,
+    })
+}
+
+/// An external service has no agent, so its output is the present result of its health check.
+fn external_check_output(state: &State, resource: &ResourceId, node: &NodeId) -> Option<OutputView> {
+    let check = state.spec()?.external_check(resource)?;
+    let (status, reason) = match state.external_check_status(resource, node)? {
+        ExternalCheckStatus::Passed => ("passes", String::new()),
+        ExternalCheckStatus::Failing => ("has just failed", String::new()),
+        ExternalCheckStatus::Failed(reason) => ("fails", format!(": {reason}")),
+        ExternalCheckStatus::NotRun(reason) => ("cannot be run", format!(": {reason}")),
+    };
+    Some(OutputView {
+        api_version: Default::default(),
+        kind: Default::default(),
+        instance: resource.to_string(),
+        others: Vec::new(),
+        node: node.to_string(),
+        action: ActionKind::Monitor.to_string(),
+        at_ms: hafen_net::clock::wall_ms(),
+        status: status.to_owned(),
+        output: format!("the health check {} {status}{reason}", check.method),
     })
 }
 
@@ -262,6 +287,7 @@ mod tests {
             health: None,
             gate: None,
             is_leased: false,
+            is_health_check_only: false,
         };
         let outcome = AgentOutcome {
             status: ExecStatus::Exited(code),

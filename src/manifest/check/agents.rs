@@ -14,6 +14,8 @@ use crate::resolve::InheritedSettingsChain;
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::RawResource;
 use hafen_model::agent::known_agents;
+use hafen_model::spec::address::{ADDRESS_AGENT, BASIC_PARAMS};
+use hafen_model::spec::health::EXTERNAL_AGENT;
 use hafen_model::text::suggest;
 use hafen_model::{AgentCatalogue, AgentMetadata, AgentRef, OpName, OperationSettings, duration};
 use std::collections::BTreeMap;
@@ -33,7 +35,10 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, catalogue: &Agent
             report.add(Code::NeedsPacemaker, doc.file, doc.span(&["agent"]), message, Some(alternative.into()));
         }
         check_params_are_scalars(doc, resource, report);
-        existence_checker.check_installed(doc, &resource.agent, report);
+        check_typo_of_external_agent(doc, &resource.agent, catalogue, report);
+        if needs_installed_agent(doc, resource, topology) {
+            existence_checker.check_installed(doc, &resource.agent, report);
+        }
         if let Some(metadata) = catalogue.metadata.get(&resource.agent) {
             check_resource_params(doc, resource, metadata, catalogue, report);
             let settings = InheritedSettingsChain::for_resource(tree, topology, &doc.name, resource);
@@ -61,6 +66,39 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, catalogue: &Agent
                 fencing::check_agent_reads_power_state(doc, device, metadata, report);
             }
         }
+    }
+}
+
+fn needs_installed_agent(doc: &ManifestDoc, resource: &RawResource, topology: &ResourceTopology) -> bool {
+    if resource.agent != ADDRESS_AGENT {
+        return resource.agent != EXTERNAL_AGENT;
+    }
+    let is_basic = resource.params.iter().flatten().all(|(name, _)| BASIC_PARAMS.contains(&name.as_str()))
+        && resource.secrets.is_none()
+        && topology.enclosing_clone(&doc.name).is_none();
+    !is_basic && !resource.is_stateless()
+}
+
+/// No catalogue lists the agents of the provider `hafen`.
+fn check_typo_of_external_agent(
+    doc: &ManifestDoc,
+    agent: &str,
+    catalogue: &AgentCatalogue,
+    report: &mut FindingReport,
+) {
+    let Some(name) = agent.strip_prefix("ocf:hafen:") else { return };
+    if agent != EXTERNAL_AGENT
+        && !catalogue.installed.contains(agent)
+        && suggest::closest_match(name, ["External"]).is_some()
+    {
+        let help = format!("did you mean `{EXTERNAL_AGENT}`?");
+        report.add(
+            Code::UnknownAgent,
+            doc.file,
+            doc.span(&["agent"]),
+            format!("there is no agent `{agent}`"),
+            Some(help),
+        );
     }
 }
 

@@ -7,11 +7,24 @@ use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::{RawHealth, RawResource};
 use hafen_model::HealthCheckMethod;
 use hafen_model::spec::guest::GUEST_AGENT;
+use hafen_model::spec::health::EXTERNAL_AGENT;
 use std::net::IpAddr;
+
+const FIELDS_OF_MANAGED_SERVICES: [&str; 9] =
+    ["params", "secrets", "files", "volumes", "database", "replication", "promoteIf", "gate", "migratable"];
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     for (doc, resource) in tree.resources() {
+        if resource.agent == EXTERNAL_AGENT {
+            check_external_service(doc, resource, topology, report);
+        }
         let Some(health) = &resource.health else { continue };
+        check_duration_not_zero(doc, &["health", "interval"], health.interval, report);
+        if health.passes_on.is_some() && resource.agent != EXTERNAL_AGENT {
+            let message = "`passesOn` is only for a service that hafen neither starts nor stops";
+            let help = format!("remove `passesOn`, or write `agent: {EXTERNAL_AGENT}`");
+            report.add(Code::ContradictingFields, doc.file, doc.key_span(&["health", "passesOn"]), message, Some(help));
+        }
         check_duration_not_zero(doc, &["health", "timeout"], health.timeout, report);
         let Some(method) = check_method(doc, health, report) else { continue };
         check_template_expressions(doc, &method, report);
@@ -21,6 +34,38 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
         if topology.enclosing_clone(&doc.name).is_some() {
             check_clone_does_not_use_its_address(doc, resource, &method, report);
         }
+    }
+}
+
+fn check_external_service(
+    doc: &ManifestDoc,
+    resource: &RawResource,
+    topology: &ResourceTopology,
+    report: &mut FindingReport,
+) {
+    if resource.health.is_none() {
+        let message = "an external service needs `health`, which decides on which node it is";
+        let help = "write, for example, `health: { command: [systemctl, is-active, haproxy] }`".to_owned();
+        report.add(Code::MissingField, doc.file, doc.span(&["agent"]), message, Some(help));
+    }
+    for field in FIELDS_OF_MANAGED_SERVICES {
+        if doc.root.get_path(&["spec", field]).is_some() {
+            let message = format!("hafen does not run an external service, so it cannot have `{field}`");
+            let help = format!("remove `{field}`, or let hafen run the service with `agent: systemd:UNIT`");
+            report.add(Code::ContradictingFields, doc.file, doc.key_span(&[field]), message, Some(help));
+        }
+    }
+    if topology.enclosing_clone(&doc.name).is_some() {
+        let message = format!("the external service `{}` cannot be in a Clone", doc.name);
+        let help = "take it out of the Clone; all nodes run its check in any case".to_owned();
+        report.add(Code::ContradictingFields, doc.file, doc.span(&["agent"]), message, Some(help));
+    }
+    let method = resource.health.as_ref().and_then(|health| health.methods().pop());
+    let host = method.as_ref().and_then(HealthCheckMethod::host).and_then(|host| host.parse::<IpAddr>().ok());
+    if let Some(host) = host.filter(|host| resource.ip_addresses().contains(host)) {
+        let message = format!("no node could get the address {host}: it comes up only where this check passes");
+        let help = "check `127.0.0.1`, so that each node tests itself".to_owned();
+        report.add(Code::ContradictingFields, doc.file, doc.span(&["health"]), message, Some(help));
     }
 }
 

@@ -4,9 +4,10 @@ use super::duration_or_default;
 use crate::check::eligibility::selects_node;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::schema::files::command_line;
-use crate::schema::raw::{RawFile, RawHealth, RawReplication};
+use crate::schema::raw::{PassesOn, RawFile, RawReplication, RawResource};
 use crate::{SourceFile, params, templates};
 use hafen_files as files;
+use hafen_model::spec::health::EXTERNAL_AGENT;
 use hafen_model::{
     AgentRef, FileSet, FileSetId, FileSetPart, FileSets, FileSource, HealthCheck, Kind, NodeId, NodeRole, OnChange,
     ResourceId, SecretRefs, Spec, TemplateDialect,
@@ -50,7 +51,7 @@ pub fn collect_file_sets<'a>(
             rejoin: raw.rejoin.as_deref().map(command_line),
             replication: raw.replication.as_ref().map(RawReplication::resolve).unwrap_or_default(),
             database: raw.resolve_database(&doc.name),
-            health: raw.health.as_ref().and_then(resolve_health_check),
+            health: resolve_health_check(raw),
             ..collected_sets.empty_file_set_for(spec, &name)
         };
         let Some(resource) = spec.resources.get_mut(&name) else { continue };
@@ -130,11 +131,15 @@ fn template_facts(tree: &DocumentTree, spec: &Spec) -> FileSets {
     facts
 }
 
-fn resolve_health_check(raw: &RawHealth) -> Option<HealthCheck> {
+fn resolve_health_check(resource: &RawResource) -> Option<HealthCheck> {
+    let raw = resource.health.as_ref()?;
+    let default_interval = (resource.agent == EXTERNAL_AGENT).then_some(HealthCheck::DEFAULT_EXTERNAL_INTERVAL);
     Some(HealthCheck {
         method: raw.methods().pop()?,
         timeout: duration_or_default(raw.timeout, HealthCheck::DEFAULT_TIMEOUT),
         failures: raw.failures.unwrap_or(HealthCheck::DEFAULT_FAILURES),
+        interval: raw.interval.map(|interval| interval.0).or(default_interval),
+        passes_on_one_node: raw.passes_on == Some(PassesOn::OneNode),
     })
 }
 

@@ -124,8 +124,8 @@ fn add_services(spec: &mut Spec, tree: &DocumentTree, topology: &ResourceTopolog
 fn agent_traits(tree: &DocumentTree, catalogue: &AgentCatalogue) -> BTreeMap<AgentRef, AgentTraits> {
     let agents = tree.resources().filter_map(|(_, raw)| {
         let agent: AgentRef = raw.agent.parse().ok()?;
-        let traits =
-            agent.built_in_traits().or_else(|| Some(catalogue.metadata.get(&raw.agent)?.traits(&raw.agent)))?;
+        let traits_from_metadata = || Some(catalogue.metadata.get(&raw.agent)?.traits(&raw.agent));
+        let traits = agent.built_in_traits().or_else(traits_from_metadata).or_else(|| agent.address_traits())?;
         Some((agent, traits))
     });
     agents.filter(|(_, traits)| *traits != AgentTraits::default()).collect()

@@ -537,7 +537,12 @@ fn help_when_list_expected(node: &YamlNode) -> Option<String> {
             Some(format!("write a list; for a shell command that is `[sh, -c, {}]`", Json::from(scalar.text.trim())))
         }
         YamlValue::Scalar(scalar) => {
-            let items: Vec<&str> = scalar.text.split([' ', ',']).filter(|item| !item.is_empty()).collect();
+            let mut items = Vec::new();
+            for item in scalar.text.split([' ', ',']).filter(|item| !item.is_empty()) {
+                // An option such as `-0` would be read as a number.
+                let is_numeric_option = item.starts_with('-') && item.parse::<f64>().is_ok();
+                items.push(if is_numeric_option { format!("\"{item}\"") } else { item.to_owned() });
+            }
             Some(format!("write `[{}]`", items.join(", ")))
         }
         YamlValue::List(_) | YamlValue::Map(_) => None,

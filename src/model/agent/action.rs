@@ -124,6 +124,8 @@ pub struct AgentRequest {
     pub gate: Option<Box<ActionGate>>,
     /// Whether the claim ends with the lease of its node, so that an address must be added with a lifetime.
     pub is_leased: bool,
+    /// Whether this monitor only runs a health check that has an interval of its own. It says nothing about the role.
+    pub is_health_check_only: bool,
 }
 
 /// How the run of an agent ended.

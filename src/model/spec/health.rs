@@ -1,12 +1,16 @@
 //! Health checks, which test whether a running service does its work.
 
-use crate::CommandLine;
+use crate::{AgentRef, CommandLine, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
 /// In a health check, this text stands for the first address of the node on which the check runs.
 pub const NODE_ADDRESS_PLACEHOLDER: &str = "{{ node.address }}";
+
+/// The agent of a service that hafen neither starts nor stops. All nodes run its health check, and it is placed on one
+/// on which that passes.
+pub const EXTERNAL_AGENT: &str = "ocf:hafen:External";
 
 /// The `health` of a resource. It adds to the agent's monitor, and never shows that a service is stopped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,11 +20,56 @@ pub struct HealthCheck {
     pub timeout: Duration,
     /// The number of failed checks in a row at which a monitor fails.
     pub failures: u32,
+    /// None: the check runs with each monitor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interval: Option<Duration>,
+    /// Whether the check of an external service finds its primary, so that it is meant to fail on the other nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub passes_on_one_node: bool,
 }
 
 impl HealthCheck {
     pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
     pub const DEFAULT_FAILURES: u32 = 3;
+    pub const DEFAULT_EXTERNAL_INTERVAL: Duration = Duration::from_secs(1);
+
+    pub fn new(method: HealthCheckMethod) -> Self {
+        Self {
+            method,
+            timeout: Self::DEFAULT_TIMEOUT,
+            failures: Self::DEFAULT_FAILURES,
+            interval: None,
+            passes_on_one_node: false,
+        }
+    }
+}
+
+impl AgentRef {
+    /// See [`EXTERNAL_AGENT`].
+    pub fn is_external(&self) -> bool {
+        matches!(self, Self::Ocf { provider, name } if provider == "hafen" && name == "External")
+    }
+}
+
+impl Spec {
+    /// The health check of a resource, if it is an external service.
+    pub fn external_check(&self, resource: &ResourceId) -> Option<&HealthCheck> {
+        if !self.resources.get(resource)?.agent.is_external() {
+            return None;
+        }
+        self.files.health_check(resource)
+    }
+
+    /// The same, if this node may be chosen for the service, and so runs its check.
+    pub fn external_check_on(&self, resource: &ResourceId, node: &NodeId) -> Option<&HealthCheck> {
+        let is_eligible = self.files.of_resource(resource)?.eligible_nodes.contains_key(node);
+        self.external_check(resource).filter(|_| is_eligible)
+    }
+
+    pub fn external_checks(&self) -> impl Iterator<Item = (&ResourceId, &HealthCheck)> {
+        let resources = self.resources.iter().filter(|(_, resource)| resource.agent.is_external());
+        resources.filter_map(|(name, _)| Some((name, self.files.health_check(name)?)))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

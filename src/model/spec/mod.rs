@@ -1,5 +1,6 @@
 //! The complete desired state: the resolved manifests of one commit.
 
+pub mod address;
 pub(crate) mod balancer;
 pub mod bundle;
 pub mod constraint;
@@ -10,10 +11,9 @@ pub(crate) mod depth;
 pub mod exclusive;
 pub(crate) mod file_sets;
 pub mod guest;
-pub(crate) mod health;
+pub mod health;
 pub mod node;
 pub(crate) mod pair;
-pub(crate) mod params;
 pub(crate) mod power_control;
 pub(crate) mod replication;
 pub mod resource;

@@ -62,6 +62,23 @@ pub enum ProblemKind {
     CheckFailsEverywhere {
         resource: String,
     },
+    /// Another machine answers for a floating address.
+    AddressConflict {
+        node: NodeId,
+        address: std::net::IpAddr,
+        hardware_address: String,
+    },
+    /// The health check of an external service has failed on a node on which it should pass, or cannot be run there.
+    ExternalCheckFails {
+        resource: String,
+        node: NodeId,
+        has_run: bool,
+    },
+    /// The health check of an external service passes on several nodes, although it should find one primary.
+    SeveralExternalPrimaries {
+        resource: String,
+        nodes: Vec<String>,
+    },
     /// Some links to an online node are down.
     LinksDown {
         node: String,

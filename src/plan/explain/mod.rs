@@ -329,6 +329,8 @@ pub fn origin_of_score_source<'a>(
         ScoreSource::Stickiness
         | ScoreSource::FailureThreshold(_)
         | ScoreSource::LinkFault
+        | ScoreSource::ExternalCheckNotPassed(_)
+        | ScoreSource::InstanceNotWorking
         | ScoreSource::ProbeNotRun
         | ScoreSource::Capacity
         | ScoreSource::MovedAfterFailure

@@ -48,6 +48,9 @@ pub(super) fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId, sco
         ScoreSource::PromotionScoreFromSyncStatus => "promotion score (from the replica's sync state)".into(),
         ScoreSource::ProbeNotRun => "its probe cannot be run".into(),
         ScoreSource::LinkFault => "its network link is down or unstable".into(),
+        ScoreSource::ExternalCheckNotPassed(Some(reason)) => format!("its health check does not pass: {reason}"),
+        ScoreSource::ExternalCheckNotPassed(None) => "its health check has not passed yet".into(),
+        ScoreSource::InstanceNotWorking => "its service does not work there".into(),
         ScoreSource::Capacity => "not enough free capacity".into(),
         ScoreSource::ColocatedWith(Some(name)) => format!("{effect} by Colocation {name}"),
         ScoreSource::ColocatedWith(None) if score.is_never() => "the previous group member is not placed here".into(),
@@ -127,6 +130,8 @@ pub(super) fn describe_obstacle(resource: &ResourceId, node: &NodeId, source: &S
         ScoreSource::DiskReplicaUnusable(disk, problem) => format!("the copy of disk {disk} on {node} {problem}"),
         ScoreSource::ProbeNotRun => format!("{node} cannot run the probe of {resource}"),
         ScoreSource::LinkFault => format!("the network link for {resource} is down or unstable on {node}"),
+        ScoreSource::ExternalCheckNotPassed(_) => format!("the health check of {resource} does not pass on {node}"),
+        ScoreSource::InstanceNotWorking => format!("the service of {resource} does not work on {node}"),
         ScoreSource::Capacity => format!("{node} does not have enough free capacity for {resource}"),
         ScoreSource::ColocatedWith(Some(colocation)) | ScoreSource::Dependant(Some(colocation)) => {
             format!("Colocation {colocation} does not allow {resource} on {node}")
@@ -165,7 +170,14 @@ pub(crate) fn obstacle_hint(
             Some(command) => format!("run `{command}` on {node}, then `hafen cleanup {resource}`"),
             None => format!("install the agent and its software on {node}, then `hafen cleanup {resource}`"),
         },
-        ScoreSource::ProbeNotRun => format!("`journalctl -u hafen` on {node} shows why"),
+        ScoreSource::ExternalCheckNotPassed(_) => {
+            format!(
+                "make it pass there, with the program that runs {resource}; `hafen logs {resource} --node {node}` shows its result"
+            )
+        }
+        ScoreSource::ProbeNotRun => {
+            format!("`journalctl -u hafen` on {node} shows why")
+        }
         ScoreSource::LinkFault => format!("`ip link` on {node} shows its interfaces"),
         ScoreSource::Diverged => format!("`hafen rejoin {resource} --on {node}` discards those writes"),
         ScoreSource::DiskBusy(DiskBusyReason::InUse { user, .. }) => {
@@ -181,6 +193,7 @@ pub(crate) fn obstacle_hint(
         ScoreSource::ColocatedWith(_)
         | ScoreSource::Dependant(_)
         | ScoreSource::FilesInvalid(_)
+        | ScoreSource::InstanceNotWorking
         | ScoreSource::PromotionScoreFromSyncStatus
         | ScoreSource::Stickiness => format!("`hafen why {resource} --not {node}` shows the details"),
     };

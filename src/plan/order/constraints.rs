@@ -46,6 +46,19 @@ impl StepPairingKey {
             InstancePairing::All => Self::Any,
         }
     }
+
+    fn of_dependant(ordering: &OrderEdge, instance_plans: &InstancePlans<'_>, then: &InstanceStep) -> Self {
+        Self::new(ordering, instance_plans, then.instance, node_with_requirements(instance_plans, then))
+    }
+}
+
+/// The node on which a step needs the resources that it requires. A migration begins on its source, but needs them on its
+/// destination.
+fn node_with_requirements(instance_plans: &InstancePlans<'_>, step: &InstanceStep) -> NodeIdx {
+    match instance_plans.instances[step.instance].assigned {
+        Some((destination, _)) if step.kind == StepKind::MigrateTo => destination,
+        Some(_) | None => step.node,
+    }
 }
 
 impl StepGraphBuilder<'_, '_> {
@@ -73,15 +86,15 @@ impl StepGraphBuilder<'_, '_> {
             self.wait_for_lost_dependants(ordering);
         }
         let mut then_steps = self.steps_of(ordering.then);
-        then_steps.sort_by_key(|then| StepPairingKey::new(ordering, instance_plans, then.instance, then.node));
+        then_steps.sort_by_key(|then| StepPairingKey::of_dependant(ordering, instance_plans, then));
         for first in self.steps_of(ordering.first) {
             let pairing_key = StepPairingKey::new(ordering, instance_plans, first.instance, first.node);
-            let first_partner_index = then_steps.partition_point(|then| {
-                StepPairingKey::new(ordering, instance_plans, then.instance, then.node) < pairing_key
-            });
-            for then in then_steps[first_partner_index..].iter().take_while(|then| {
-                StepPairingKey::new(ordering, instance_plans, then.instance, then.node) == pairing_key
-            }) {
+            let first_partner_index = then_steps
+                .partition_point(|then| StepPairingKey::of_dependant(ordering, instance_plans, then) < pairing_key);
+            for then in then_steps[first_partner_index..]
+                .iter()
+                .take_while(|then| StepPairingKey::of_dependant(ordering, instance_plans, then) == pairing_key)
+            {
                 if first.kind.satisfies_order_on(&first_kind) && then.kind.is_delayed_by_order_on(&then_kind) {
                     self.add_edge(first.vertex, then.vertex, forward_edge_strength);
                 }
@@ -101,6 +114,26 @@ impl StepGraphBuilder<'_, '_> {
                 // `then` stops because `first` restarts, so it must be down before `first` comes up.
                 if propagates_restart && first.kind.satisfies_order_on(&first_kind) && then.kind == then_reverse_kind {
                     self.add_required_edge(then.vertex, first.vertex);
+                }
+            }
+        }
+        if ordering.symmetric && ordering.pairing == InstancePairing::SameNode {
+            self.keep_replicas_on_migration_sources(ordering, edge_strength);
+        }
+    }
+
+    /// The steps of a migration are paired with the replica on its destination, but the one on its source must wait too.
+    fn keep_replicas_on_migration_sources(&mut self, ordering: &OrderEdge, edge_strength: EdgeStrength) {
+        let first_reverse_kind = step_kind_for_order_action(ordering.first_action.opposite());
+        for then in self.steps_of(ordering.then) {
+            if !matches!(then.kind, StepKind::MigrateTo | StepKind::MigrateFrom) {
+                continue;
+            }
+            for first in self.steps_of(ordering.first) {
+                if (first.kind == first_reverse_kind || first.kind == StepKind::Stop)
+                    && self.migrates_away_from_required_resource(ordering, &first, &then)
+                {
+                    self.graph.step_graph.add_edge(then.vertex, first.vertex, edge_strength);
                 }
             }
         }
@@ -210,12 +243,13 @@ impl StepGraphBuilder<'_, '_> {
             return;
         }
         for then in waiting_steps {
+            let node = node_with_requirements(instance_plans, &then);
             let mut requirement_status = shared_status.clone();
             for (ordering, predecessors) in alternatives.iter().zip(&predecessors) {
                 if ordering.pairing != InstancePairing::All {
                     self.update_requirement_status(
                         ordering,
-                        predecessors.predecessors_of(instance_plans, then.instance, then.node),
+                        predecessors.predecessors_of(instance_plans, then.instance, node),
                         &mut requirement_status,
                     );
                 }
@@ -227,7 +261,7 @@ impl StepGraphBuilder<'_, '_> {
                 self.graph.alternative_predecessors.push((then.vertex, requirement_status.pending_steps));
                 continue;
             }
-            let instance = match predecessors[0].predecessors_of(instance_plans, then.instance, then.node).first() {
+            let instance = match predecessors[0].predecessors_of(instance_plans, then.instance, node).first() {
                 Some(&first) => instance_plans.instances[first].id.clone(),
                 None => self.ctx.representative_instance(alternatives[0].first),
             };

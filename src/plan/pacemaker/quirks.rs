@@ -48,6 +48,8 @@ pub enum Quirk {
     StickyOnlyWhileActive,
     /// A colocation with the promoted role implies no order.
     NoOrderFromPromotedColocation,
+    /// An address may go to an instance of a clone that does not run yet, and starts after all instances.
+    AddressWaitsForWholeClone,
     /// The maintenance of a node or of a resource does not prevent fencing.
     FencesInMaintenance,
     /// A start does not wait for an unrelated resource to give up capacity, an address or a device.
@@ -111,6 +113,7 @@ impl Quirks {
             | Quirk::StartsWaitOnlyForConstraints
             | Quirk::FailureThresholdIsFinal
             | Quirk::StopsIgnoreLostDependants
+            | Quirk::AddressWaitsForWholeClone
             | Quirk::NoOrderFromPromotedColocation => self.is_transition_preview,
             Quirk::RunsUnsupportedResources
             | Quirk::BannedMemberStopsClonedGroup

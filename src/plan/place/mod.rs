@@ -11,10 +11,12 @@
 
 pub mod assign;
 pub mod capacity;
+mod clone_addresses;
 pub mod clones;
 pub mod colocations;
 pub mod context;
 pub mod evictions;
+mod external;
 pub mod fencing;
 mod file_sets;
 pub mod immovable;

@@ -10,6 +10,7 @@
 
 use crate::index::ResourceIdx;
 use crate::pacemaker::quirks::Quirk;
+use crate::place::clone_addresses::is_address_of_clone;
 use crate::place::context::PlanContext;
 use hafen_model::{Order, OrderAction, OrderEnd, OrderStrength, Role, Strength};
 use hafen_state::Feature;
@@ -183,6 +184,14 @@ fn order_edge(
         Some(clone) => clone.min_running,
         None => None,
     };
+    let pairing = if min_instances.is_some() {
+        // If the order only needs a minimum number of replicas, it does not matter on which nodes they run.
+        InstancePairing::All
+    } else if first_end.action == OrderAction::Start && is_address_of_clone(ctx, then, first) {
+        InstancePairing::SameNode
+    } else {
+        instance_pairing_of(ctx, first, then)
+    };
     Some(OrderEdge {
         first,
         first_action: first_end.action,
@@ -190,8 +199,7 @@ fn order_edge(
         then_action: order.then.action,
         strength: order.strength,
         symmetric: order.symmetric,
-        // If the order only needs a minimum number of replicas, it does not matter on which nodes they run.
-        pairing: if min_instances.is_some() { InstancePairing::All } else { instance_pairing_of(ctx, first, then) },
+        pairing,
         alternatives_group_id,
         min_instances,
         names_primitives_directly: [&first_end.resource, &order.then.resource]

@@ -152,6 +152,8 @@ impl Exclusion {
             ScoreSource::Diverged => "waiting for `hafen rejoin`, because the replica has diverged on".to_owned(),
             ScoreSource::ProbeNotRun => "its probe cannot be run on".to_owned(),
             ScoreSource::LinkFault => "its network link is down or unstable on".to_owned(),
+            ScoreSource::ExternalCheckNotPassed(_) => "its health check does not pass on".to_owned(),
+            ScoreSource::InstanceNotWorking => "its service does not work on".to_owned(),
             ScoreSource::Capacity => "not enough free capacity on".to_owned(),
             ScoreSource::ColocatedWith(Some(name)) | ScoreSource::Dependant(Some(name)) => {
                 format!("Colocation {name} excludes")
@@ -271,6 +273,7 @@ pub fn reason_for_leaving(ctx: &PlanContext<'_>, resource: ResourceIdx, current_
             ScoreSource::MovedAfterFailure | ScoreSource::StartFailed { .. } => {
                 Reason::Threshold { node: node_info.id.clone(), failures: 1 }
             }
+            ScoreSource::ExternalCheckNotPassed(_) => Reason::Recover { node: node_info.id.clone() },
             ScoreSource::Unavailable(_)
             | ScoreSource::NotOptedIn
             | ScoreSource::Location(_)
@@ -281,6 +284,7 @@ pub fn reason_for_leaving(ctx: &PlanContext<'_>, resource: ResourceIdx, current_
             | ScoreSource::RejoinAwaitsPrimary
             | ScoreSource::Diverged
             | ScoreSource::LinkFault
+            | ScoreSource::InstanceNotWorking
             | ScoreSource::DiskBusy(_)
             | ScoreSource::DiskReplicaUnusable(..)
             | ScoreSource::PromotionScoreFromSyncStatus

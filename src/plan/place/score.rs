@@ -11,6 +11,7 @@
 use crate::index::{IndexVec, NodeIdx, NodeScores, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
+use crate::place::external::visit_external_check_bans;
 use crate::place::nodes::UnavailableReason;
 use hafen_model::{Discovery, DiskId, Role, Score, Strength};
 use hafen_state::{
@@ -35,6 +36,10 @@ pub enum ScoreSource<'a> {
     MovedAfterFailure,
     /// The network interface of an address or a guest has no link, or had none a moment ago.
     LinkFault,
+    /// Holds the reason, if the node has reported one.
+    ExternalCheckNotPassed(Option<&'a str>),
+    /// The resource is the address of a clone, whose instance on the node does not work, while another one does.
+    InstanceNotWorking,
     /// A probe found that the resource's agent is not installed on the node. Holds the probe's message.
     NotInstalled(&'a str),
     ProbeNotRun,
@@ -184,6 +189,7 @@ pub fn visit_score_parts<'a>(
     visit_failure_bans(ctx, resource, sink);
     ctx.visit_invalid_file_penalties(resource, sink);
     ctx.visit_data_safety_bans(resource, sink);
+    visit_external_check_bans(ctx, resource, sink);
     if let Some(node) = sticky_node(ctx, resource) {
         let stickiness = ctx.resources[resource].stickiness();
         if stickiness != Score::ZERO {
@@ -214,6 +220,10 @@ pub fn has_other_eligible_node(ctx: &PlanContext<'_>, resource: ResourceIdx, nod
         .get_or_init(|| eligible_nodes(ctx, resource))
         .iter()
         .any(|eligible_node| *eligible_node != node)
+}
+
+pub(super) fn is_eligible_node(ctx: &PlanContext<'_>, resource: ResourceIdx, node: NodeIdx) -> bool {
+    ctx.resources[resource].eligible_nodes.get_or_init(|| eligible_nodes(ctx, resource)).contains(&node)
 }
 
 /// The nodes that location constraints and node roles allow, whatever their present state.

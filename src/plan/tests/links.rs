@@ -3,7 +3,7 @@
 use super::*;
 use hafen_state::{LinkFault, LinkFaultKind};
 
-fn lose_link(cluster: &mut TestCluster, node: &str, addresses: &[&str]) {
+pub(super) fn lose_link(cluster: &mut TestCluster, node: &str, addresses: &[&str]) {
     let fault =
         LinkFault { kind: LinkFaultKind::Down, resources: addresses.iter().map(|name| (*name).into()).collect() };
     cluster.state.observations.entry(node.into()).or_default().link_faults.insert("eth0".to_owned().into(), fault);
@@ -28,6 +28,53 @@ fn a_service_follows_its_address_unless_no_eligible_node_has_a_link() {
     assert_eq!(cluster.placement_text(), "a@n2 a-ip@n2 b@n1 b-ip@n1");
     lose_link(&mut cluster, "n2", &["a-ip", "b-ip"]);
     assert_eq!(cluster.placement_text(), "a@n1 a-ip@n1 b@n1 b-ip@n1");
+}
+
+#[test]
+fn a_lost_link_moves_a_service_only_to_a_node_that_has_confirmed_its_own() {
+    let mut cluster = three_nodes();
+    add_service(&mut cluster, "a", "a-ip");
+    lose_link(&mut cluster, "n1", &["a-ip"]);
+    cluster.state.awaited_link_confirmations = ["n2", "n3"].map(|node| (node.into(), LogIndex(7))).into();
+    assert_eq!(cluster.placement_text(), "a@n1 a-ip@n1");
+    cluster.state.awaited_link_confirmations.remove("n3");
+    assert_eq!(cluster.placement_text(), "a@n3 a-ip@n3");
+}
+
+/// A clone with the constraints of `address`, which is on n1. Its instance on n2 runs.
+fn clone_with_address() -> TestCluster {
+    let mut cluster = three_nodes();
+    cluster.add_resources(&["web", "ip"]).resource_mut("ip").agent = "ocf:heartbeat:IPaddr2".parse().unwrap();
+    cluster.add_clone("webs", "web");
+    cluster.add_order("webs", "ip");
+    cluster.spec.add_colocation("ip", "webs", Strength::Required, 1);
+    cluster.probe_all().add_running(&["web:1@n2"]);
+    cluster
+}
+
+#[test]
+fn the_address_of_a_clone_leaves_a_failed_instance_for_one_that_works() {
+    let mut cluster = clone_with_address();
+    cluster.add_running(&["web:0@n1", "ip@n1"]).add_failure("web:0@n1", FailureKind::Failed);
+    assert!(cluster.placement_text().starts_with("ip@n2"), "{}", cluster.placement_text());
+    cluster.add_failure("web:1@n2", FailureKind::Failed);
+    assert!(cluster.placement_text().starts_with("ip@n1"), "{}", cluster.placement_text());
+}
+
+#[test]
+fn the_address_of_a_clone_waits_for_no_other_instance() {
+    let mut cluster = clone_with_address();
+    cluster.add_claim("web:0@n1", Phase::Starting, Role::Started);
+    assert!(cluster.steps_text().contains("!Start ip@n2"), "{}", cluster.steps_text());
+}
+
+#[test]
+fn the_address_of_a_clone_migrates_before_its_instance_stops() {
+    let mut cluster = clone_with_address();
+    let address = cluster.resource_mut("ip");
+    (address.migratable, address.multiple_active) = (true, MultipleActive::StopUnexpected);
+    cluster.add_running(&["web:0@n1", "web:2@n3", "ip@n1"]).drain("n1");
+    assert_eq!(cluster.run_plan(), "MigrateTo ip@n1, MigrateFrom ip@n2, Stop web:0@n1");
 }
 
 #[test]

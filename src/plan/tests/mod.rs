@@ -7,6 +7,7 @@ mod capacity;
 mod cases;
 mod clones;
 mod explanations;
+mod external;
 mod links;
 mod migrations;
 mod ordering;

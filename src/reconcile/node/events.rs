@@ -90,7 +90,15 @@ impl Node {
                     self.lease.renew(renewed_at, now);
                 }
             }
-            NodeEvent::LostLinks(links) => self.observations.set_lost_links(links, now),
+            NodeEvent::LostLinks(links) => {
+                self.observations.set_lost_links(links, now);
+                self.ops
+                    .set_resources_without_carrier(self.observations.resources_without_carrier().cloned().collect());
+            }
+            NodeEvent::ExternalCheckFinished { resource, result } => {
+                self.observations.check_reporter.on_external_check_finished(&self.cx, resource, result)
+            }
+            NodeEvent::AddressConflicts(conflicts) => self.observations.check_reporter.set_address_conflicts(conflicts),
             NodeEvent::Symptoms(symptoms) => self.observations.set_symptoms(symptoms),
             NodeEvent::FailingChecks(resources) => self.observations.set_failing_checks(resources),
             NodeEvent::Tick => {}
@@ -214,6 +222,7 @@ impl Node {
                 | ProposalTag::DiskWin
                 | ProposalTag::FencingLatency
                 | ProposalTag::Observations
+                | ProposalTag::CheckReport
                 | ProposalTag::FileReport(_)
                 | ProposalTag::InSync(_)
                 | ProposalTag::Position(_)

@@ -1,6 +1,7 @@
 //! Reports lost links and failing health checks to the log. A link is reported with delays, so that neither a short gap
 //! nor a flapping link causes a series of moves.
 
+pub(crate) mod check_reports;
 mod single_failures;
 pub(crate) mod symptoms;
 mod turns;
@@ -9,6 +10,7 @@ use crate::context::Context;
 use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
+use check_reports::CheckReporter;
 use hafen_model::ResourceId;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::text::excerpt;
@@ -39,6 +41,7 @@ pub(crate) struct ObservationReporter {
     failing_syncs: BTreeSet<ResourceId>,
     refused_calls: BTreeMap<ResourceId, RefusedCall>,
     turn_timers: TurnTimers,
+    pub check_reporter: CheckReporter,
 }
 
 #[derive(Debug, Clone)]
@@ -149,15 +152,16 @@ impl ObservationReporter {
         let is_committed =
             observations == *cx.state.observations.get(cx.node()).unwrap_or(&NodeObservations::default());
         // A proposal that waits for a quorum would be outdated when it is committed.
-        if !is_committed
-            && !planted(Planted::LostLinksAreIgnored)
-            && cx.state.has(Feature::Observations)
-            && !cx.is_isolated()
-            && cx.leadership.leader.is_some()
-        {
-            let command =
-                Command::Observations { node: cx.node().clone(), incarnation: cx.incarnation().clone(), observations };
-            out.propose_unless_pending(ProposalTag::Observations, command);
+        if cx.state.has(Feature::Observations) && !cx.is_isolated() && cx.leadership.leader.is_some() {
+            let (node, incarnation) = (cx.node().clone(), cx.incarnation().clone());
+            if !is_committed && !planted(Planted::LostLinksAreIgnored) {
+                let command = Command::Observations { node, incarnation, observations };
+                out.propose_unless_pending(ProposalTag::Observations, command);
+            } else if cx.state.awaited_link_confirmations.contains_key(cx.node()) {
+                let command = Command::ConfirmLinks { node, incarnation, seen_index: cx.state.index };
+                out.propose_unless_pending(ProposalTag::Observations, command);
+            }
+            self.check_reporter.run(cx, out);
         }
         self.turn_timers.run(cx, out);
     }

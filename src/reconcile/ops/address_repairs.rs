@@ -3,19 +3,24 @@
 //! service.
 
 use crate::context::Context;
-use hafen_model::{OnFail, OpName};
+use hafen_model::{OnFail, OpName, ResourceId};
 use hafen_state::{Claim, ClaimKey};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// An address that vanishes more often than this within [`REPAIR_WINDOW`] has failed.
+/// An address that vanishes, or cannot be added again, more often than this within [`REPAIR_WINDOW`] has failed.
 const MAX_REPAIRS: usize = 3;
-/// The same for an address with a lifetime, which cannot expire this often.
+/// An address with a lifetime may vanish more often, but cannot expire this often.
 const MAX_REPAIRS_WITH_LEASE: usize = 30;
 const REPAIR_WINDOW: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct AddressRepairs {
     recent_repairs: Vec<(ClaimKey, Duration)>,
+    recent_failures: Vec<(ClaimKey, Duration)>,
+    /// A network manager removes the addresses of an interface without a carrier. That is no failure of theirs: they move
+    /// if another node has a link, and are added again otherwise.
+    pub without_carrier: BTreeSet<ResourceId>,
 }
 
 impl AddressRepairs {
@@ -23,9 +28,12 @@ impl AddressRepairs {
     pub fn try_begin(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
         self.recent_repairs.retain(|(_, began_at)| cx.elapsed(*began_at) < REPAIR_WINDOW);
         let repair_count = self.recent_repairs.iter().filter(|(other, _)| other == key).count();
+        self.recent_failures.retain(|(_, failed_at)| cx.elapsed(*failed_at) < REPAIR_WINDOW);
+        let failure_count = self.recent_failures.iter().filter(|(other, _)| other == key).count();
         let is_leased = cx.state.is_claim_leased(key, claim);
         let max_repairs = if is_leased { MAX_REPAIRS_WITH_LEASE } else { MAX_REPAIRS };
         if repair_count >= max_repairs
+            || failure_count >= MAX_REPAIRS
             || !is_restartable_address(cx, claim, is_leased)
             || !belongs_only_here(cx, key, claim)
         {
@@ -33,6 +41,10 @@ impl AddressRepairs {
         }
         self.recent_repairs.push((key.clone(), cx.now));
         true
+    }
+
+    pub fn record_failure(&mut self, key: &ClaimKey, now: Duration) {
+        self.recent_failures.push((key.clone(), now));
     }
 }
 

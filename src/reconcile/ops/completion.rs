@@ -5,7 +5,7 @@ use super::exec_retries::retry_period;
 use super::monitors::is_running_in_claimed_role;
 use super::{InstanceOperation, InstanceOperations, OpStage, release_command};
 use crate::OpId;
-use crate::agent_call::AgentCall;
+use crate::agent_call::{AgentCall, MonitorKind};
 use crate::context::Context;
 use crate::file_sets::FileSetScheduler;
 use crate::output::Output;
@@ -13,6 +13,8 @@ use hafen_model::planted::{Planted, planted};
 use hafen_model::text::excerpt;
 use hafen_model::{ActionKind, AgentOutcome, ExecStatus, MonitorResult, Role};
 use hafen_state::{Claim, ClaimKey, CloneNotificationResult, Command, FailureKind, Feature, OperationReport, Phase};
+
+const OCF_FAILED_PROMOTED: i32 = 9;
 
 /// The result of an operation that `Node` must pass on to `Reprobes` or `QuorumLossHandler`.
 pub(crate) enum OpResultToForward {
@@ -53,6 +55,10 @@ impl InstanceOperations {
         out: &mut Output,
     ) -> Option<OpResultToForward> {
         let finished_op = self.take_finished_op(cx, id, outcome)?;
+        if finished_op.op.monitor_kind == MonitorKind::HealthCheck {
+            self.finish_health_check(cx, finished_op);
+            return None;
+        }
         let FinishedOp { key, op, claim, outcome } = &finished_op;
         if outcome.status != ExecStatus::NotRun || planted(Planted::NotRunCountsAsFailure) {
             self.exec_retries.record_executed(key, op.kind, op.epoch);
@@ -71,13 +77,20 @@ impl InstanceOperations {
                 let has_succeeded = outcome.succeeded(ActionKind::Start);
                 // Until the log knows, it would let the dependents of this instance start. An address that cannot be
                 // added again is left to its monitor, because only a failure moves it.
-                if !has_succeeded && !cx.is_isolated() && !finished_op.is_for_address(cx) {
-                    self.queue_report(&finished_op, cx.advance_phase_command(key, op.epoch, Phase::Stopping));
+                if !has_succeeded && !cx.is_isolated() {
+                    if finished_op.is_for_address(cx) {
+                        self.address_repairs.record_failure(key, cx.now);
+                    } else {
+                        self.queue_report(&finished_op, cx.advance_phase_command(key, op.epoch, Phase::Stopping));
+                    }
                 }
                 return Some(OpResultToForward::StartWithoutQuorum(finished_op.to_op_without_quorum(has_succeeded)));
             }
             ActionKind::Monitor => {
-                self.monitors.on_finished(cx, key, claim, outcome.monitor_result());
+                self.monitors.on_finished(cx, key, claim, op.monitor_kind, outcome.monitor_result());
+                if self.is_address_without_carrier(cx, &finished_op) {
+                    return None;
+                }
                 if self.has_vanished(cx, &finished_op) && self.address_repairs.try_begin(cx, key, claim) {
                     out.log_instance(key, "has vanished from its interface, and is added again");
                     self.run_action_without_commit(cx, key, claim, ActionKind::Start, out);
@@ -97,6 +110,25 @@ impl InstanceOperations {
             | ActionKind::Reload => self.queue_report(&finished_op, finished_op.report_command(cx)),
         }
         None
+    }
+
+    /// A health check says nothing about the role, so only its failure is reported.
+    fn finish_health_check(&mut self, cx: &Context, mut check: FinishedOp<'_>) {
+        self.monitors.on_health_check_finished(cx, &check.key);
+        if check.outcome.monitor_result() != MonitorResult::Failed {
+            return;
+        }
+        if check.claim.role == Role::Promoted {
+            check.outcome.status = ExecStatus::Exited(OCF_FAILED_PROMOTED);
+        }
+        self.queue_report(&check, check.report_command(cx));
+    }
+
+    fn is_address_without_carrier(&self, cx: &Context, monitor: &FinishedOp<'_>) -> bool {
+        self.address_repairs.without_carrier.contains(&monitor.key.instance.resource)
+            && monitor.is_for_address(cx)
+            && self.has_vanished(cx, monitor)
+            && !monitor.is_monitor_result_awaited(cx)
     }
 
     /// Whether a monitor misses an instance that has run under this daemon. The previous one may have stopped it.
@@ -135,7 +167,7 @@ impl InstanceOperations {
         }
         let is_lasting = cx.elapsed(failing_since) >= retry_period(op.kind, op.timeout);
         if op.kind == ActionKind::Monitor {
-            self.monitors.postpone(key, self.exec_retries.next_due().unwrap_or(cx.now), cx.now);
+            self.monitors.postpone(key, op.monitor_kind, self.exec_retries.next_due().unwrap_or(cx.now), cx.now);
             // The cluster needs the result of this monitor before it can decide about the clone's replicas. So report
             // at once that the monitor could not be run, instead of retrying silently: the primary may still be taking
             // writes.

@@ -16,7 +16,7 @@ pub(crate) use completion::{OpResultToForward, OpWithoutQuorum};
 pub(crate) use steps::StepBlockers;
 
 use crate::OpId;
-use crate::agent_call::{AgentCall, CloneNotifyRound};
+use crate::agent_call::{AgentCall, CloneNotifyRound, MonitorKind};
 use crate::context::Context;
 use crate::isolation::QuorumLossHandler;
 use crate::output::Output;
@@ -25,11 +25,11 @@ use crate::proposals::Proposals;
 use address_repairs::AddressRepairs;
 use exec_retries::AgentExecRetries;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, Epoch, InstanceId, LogIndex, MonitorResult, OperationSettings};
+use hafen_model::{ActionKind, Epoch, InstanceId, LogIndex, MonitorResult, OperationSettings, ResourceId};
 use hafen_state::{Claim, ClaimKey, Command, Phase};
 use migrations::Migrations;
 use monitors::Monitors;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The operations of this node on the instances that it has claimed.
@@ -46,6 +46,8 @@ pub(crate) struct InstanceOperations {
 struct InstanceOperation {
     epoch: Epoch,
     kind: ActionKind,
+    /// Only for a monitor.
+    monitor_kind: MonitorKind,
     /// The index of the last log entry that this node had applied when the operation began.
     log_index_at_start: LogIndex,
     /// Only for the action `notify`: which announced operation it is about, and whether it comes before or after that
@@ -167,6 +169,10 @@ impl InstanceOperations {
         self.exec_retries.expire_delays(now);
     }
 
+    pub fn set_resources_without_carrier(&mut self, resources: BTreeSet<ResourceId>) {
+        self.address_repairs.without_carrier = resources;
+    }
+
     /// Makes the monitor of this instance due now.
     pub fn monitor_now(&mut self, instance: &InstanceId, now: Duration) {
         self.monitors.make_monitor_due(instance, now);
@@ -242,15 +248,26 @@ impl InstanceOperations {
             self.monitors.update_schedule(cx, key, claim, out);
             if self.is_instance_idle(key)
                 && !isolation.has_uncommitted_stop(key)
-                && self.monitors.select_due_monitor(cx, key, claim)
+                && let Some(monitor_kind) = self.monitors.due_monitor(cx, key, claim)
             {
-                self.start(cx, key, claim, ActionKind::Monitor, out);
+                self.start_with_monitor_kind(cx, key, claim, (ActionKind::Monitor, monitor_kind), out);
             }
         }
     }
 
     /// Starts an operation that the committed phase of the claim allows.
-    pub fn start(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, mut kind: ActionKind, out: &mut Output) {
+    pub fn start(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, kind: ActionKind, out: &mut Output) {
+        self.start_with_monitor_kind(cx, key, claim, (kind, MonitorKind::Regular), out);
+    }
+
+    fn start_with_monitor_kind(
+        &mut self,
+        cx: &Context,
+        key: &ClaimKey,
+        claim: &Claim,
+        (mut kind, monitor_kind): (ActionKind, MonitorKind),
+        out: &mut Output,
+    ) {
         if kind == ActionKind::Stop && migrations::needs_probe_before_stop(cx, key, claim) {
             kind = ActionKind::Probe;
         }
@@ -267,10 +284,7 @@ impl InstanceOperations {
         if out.proposals.has_pending_claim_command(key) && !planted(Planted::ActsAfterRelease) {
             return;
         }
-        let agent_call = AgentCall {
-            is_deep_monitor: self.monitors.is_deep_monitor_selected(key),
-            ..AgentCall::under_claim(key, claim, kind, definition)
-        };
+        let agent_call = AgentCall { monitor_kind, ..AgentCall::under_claim(key, claim, kind, definition) };
         self.run_agent(cx, claim, &agent_call, out);
     }
 
@@ -305,6 +319,7 @@ impl InstanceOperations {
         let op = InstanceOperation {
             epoch: claim.epoch,
             kind: agent_call.kind,
+            monitor_kind: agent_call.monitor_kind,
             log_index_at_start: cx.state.index,
             notify_round: agent_call.notify_round,
             began_without_quorum: cx.is_isolated(),
@@ -327,6 +342,7 @@ impl InstanceOperations {
         let op = InstanceOperation {
             epoch: claim.epoch,
             kind,
+            monitor_kind: MonitorKind::Regular,
             log_index_at_start: cx.state.index,
             notify_round: None,
             began_without_quorum: false,

@@ -1,13 +1,16 @@
 //! The recurring monitors of running instances.
 //!
-//! An instance may have a second, deep monitor that checks more thoroughly and runs less often. Only one of the two
-//! runs at a time. A run of the deep monitor also counts as a run of the regular one.
+//! An instance may have a second, deep monitor that checks more thoroughly and runs less often, and a health check with
+//! an interval of its own. Only one of them runs at a time. A run of the deep monitor also counts as a run of the regular
+//! one.
 
 use crate::Effect;
-use crate::agent_call::{monitor_depths, monitor_for_role};
+use crate::agent_call::{MonitorKind, monitor_depths, monitor_for_role};
 use crate::context::Context;
 use crate::output::Output;
-use hafen_model::{DeepMonitor, Epoch, InstanceDefinition, InstanceId, MonitorResult, OperationSettings, Role};
+use hafen_model::{
+    ActionKind, DeepMonitor, Epoch, InstanceDefinition, InstanceId, MonitorResult, OperationSettings, Role,
+};
 use hafen_state::{Claim, ClaimKey, Phase};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,8 +34,8 @@ struct MonitorSchedule {
     due_at: Duration,
     /// When the deep monitor is due. None: the resource has no deep monitor, or the instance has failed.
     deep_monitor_due_at: Option<Duration>,
-    /// Whether the current or latest run is the deep monitor rather than the regular one.
-    is_deep_monitor: bool,
+    /// None: the health check has no interval of its own, or the instance has failed.
+    health_check_due_at: Option<Duration>,
     last_finished_at: Duration,
     was_seen_running: bool,
 }
@@ -48,15 +51,15 @@ impl MonitorSchedule {
             epoch: claim.epoch,
             due_at,
             deep_monitor_due_at: None,
-            is_deep_monitor: false,
+            health_check_due_at: None,
             last_finished_at: Duration::ZERO,
             was_seen_running: false,
         }
     }
 
-    /// When the regular or the deep monitor is due, whichever comes first.
+    /// When the first of the monitors and the health check is due.
     fn next_due(&self) -> Duration {
-        self.deep_monitor_due_at.map_or(self.due_at, |due| due.min(self.due_at))
+        [self.deep_monitor_due_at, self.health_check_due_at].into_iter().flatten().fold(self.due_at, Duration::min)
     }
 }
 
@@ -67,11 +70,6 @@ impl Monitors {
         runnable_schedules.map(|(_, schedule)| schedule.next_due()).filter(|due| *due != NEVER_DUE).min()
     }
 
-    /// Whether the monitor that runs or begins now is the deep one.
-    pub fn is_deep_monitor_selected(&self, key: &ClaimKey) -> bool {
-        self.schedules.get(key).is_some_and(|schedule| schedule.is_deep_monitor)
-    }
-
     pub fn was_seen_running(&self, key: &ClaimKey) -> bool {
         self.schedules.get(key).is_some_and(|schedule| schedule.was_seen_running)
     }
@@ -80,7 +78,9 @@ impl Monitors {
     pub fn make_monitor_due(&mut self, instance: &InstanceId, now: Duration) {
         for (key, schedule) in &mut self.schedules {
             if &key.instance == instance {
-                schedule.due_at = schedule.due_at.min(now.max(schedule.last_finished_at + MIN_MONITOR_GAP));
+                let due_at = now.max(schedule.last_finished_at + MIN_MONITOR_GAP);
+                schedule.due_at = schedule.due_at.min(due_at);
+                schedule.health_check_due_at = schedule.health_check_due_at.map(|other| other.min(due_at));
             }
         }
     }
@@ -105,6 +105,7 @@ impl Monitors {
             if claim.failure.is_some() {
                 schedule.due_at = NEVER_DUE;
                 schedule.deep_monitor_due_at = None;
+                schedule.health_check_due_at = None;
                 return true;
             }
             is_running_without_failure(cx, claim)
@@ -125,7 +126,8 @@ impl Monitors {
         // An interval of zero switches the regular monitor off.
         let interval = monitor_for_role(definition, claim.role).map_or(Duration::ZERO, |monitor| monitor.interval);
         let deep_monitor = monitor_depths(&cx.state, key).deep_monitor;
-        if interval.is_zero() && deep_monitor.is_none() {
+        let health_interval = health_check_interval(cx, key);
+        if interval.is_zero() && deep_monitor.is_none() && health_interval.is_none() {
             self.schedules.remove(key);
             return;
         }
@@ -139,6 +141,8 @@ impl Monitors {
             // The monitor was paused by a failure, which has been cleared after a maintenance. Resume it.
             schedule.due_at = cx.now;
         }
+        schedule.health_check_due_at =
+            health_interval.map(|interval| schedule.health_check_due_at.unwrap_or(NEVER_DUE).min(cx.now + interval));
         let Some(deep_monitor) = deep_monitor else {
             schedule.deep_monitor_due_at = None;
             return;
@@ -149,40 +153,63 @@ impl Monitors {
         schedule.deep_monitor_due_at = Some(deep_monitor_due_at.min(cx.now + deep_monitor.interval));
     }
 
-    /// Returns whether a monitor of this instance is due. If so, also records whether the deep or the regular monitor
-    /// runs.
-    pub fn select_due_monitor(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
-        let Some(schedule) = self.schedules.get_mut(key) else { return false };
+    /// The monitor of this instance that is due, if any.
+    pub fn due_monitor(&self, cx: &Context, key: &ClaimKey, claim: &Claim) -> Option<MonitorKind> {
+        let schedule = self.schedules.get(key)?;
         if schedule.next_due() > cx.now || definition_if_monitorable(cx, claim).is_none() {
-            return false;
+            return None;
         }
-        schedule.is_deep_monitor = schedule.deep_monitor_due_at.is_some_and(|due| due <= cx.now);
-        true
+        let is_due = |due_at: Option<Duration>| due_at.is_some_and(|due_at| due_at <= cx.now);
+        // The one that has waited longer comes first, so that a slow monitor cannot keep the other from running.
+        if is_due(schedule.deep_monitor_due_at) {
+            Some(MonitorKind::Deep)
+        } else if schedule.health_check_due_at.is_some_and(|due_at| due_at < schedule.due_at) {
+            Some(MonitorKind::HealthCheck)
+        } else {
+            Some(MonitorKind::Regular)
+        }
+    }
+
+    pub fn on_health_check_finished(&mut self, cx: &Context, key: &ClaimKey) {
+        if let Some(schedule) = self.schedules.get_mut(key) {
+            schedule.health_check_due_at = health_check_interval(cx, key).map(|interval| cx.now + interval);
+        }
     }
 
     /// Sets when the next monitor is due, after one has ended.
-    pub fn on_finished(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, reading: MonitorResult) {
+    pub fn on_finished(
+        &mut self,
+        cx: &Context,
+        key: &ClaimKey,
+        claim: &Claim,
+        kind: MonitorKind,
+        reading: MonitorResult,
+    ) {
         let Some(schedule) = self.schedules.get_mut(key) else { return };
         let definition = cx.state.definitions.get(&claim.definition);
         let monitor = definition.and_then(|definition| monitor_for_role(definition, claim.role));
         schedule.last_finished_at = cx.now;
         schedule.was_seen_running |= is_running_in_claimed_role(claim, reading);
         schedule.due_at = cx.now + monitor.map_or(OperationSettings::DEFAULT_TIMEOUT, |monitor| monitor.interval);
-        if schedule.is_deep_monitor {
+        if kind == MonitorKind::Deep {
             schedule.deep_monitor_due_at =
                 monitor_depths(&cx.state, key).deep_monitor.map(|deep_monitor| cx.now + deep_monitor.interval);
         }
     }
 
     /// Reschedules a monitor whose agent could not be run, so that it is due at `retry_at`.
-    pub fn postpone(&mut self, key: &ClaimKey, retry_at: Duration, now: Duration) {
+    pub fn postpone(&mut self, key: &ClaimKey, kind: MonitorKind, retry_at: Duration, now: Duration) {
         let Some(schedule) = self.schedules.get_mut(key) else { return };
         schedule.last_finished_at = now;
         schedule.due_at = retry_at;
-        if schedule.is_deep_monitor {
+        if kind == MonitorKind::Deep {
             schedule.deep_monitor_due_at = Some(retry_at);
         }
     }
+}
+
+fn health_check_interval(cx: &Context, key: &ClaimKey) -> Option<Duration> {
+    cx.state.health_check_for(key, ActionKind::Monitor)?.interval
 }
 
 /// Whether this daemon holds the claim, and its instance runs without a failure.

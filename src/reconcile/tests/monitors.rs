@@ -99,3 +99,39 @@ fn failure_of_the_deep_monitor_fails_the_service() {
     fixture.advance(Duration::from_secs(12), deep_monitor_fails);
     assert!(fixture.state.history[&claim_key("db@n1")].fail_count >= 3);
 }
+
+fn fixture_with_health_interval() -> NodeFixture {
+    let mut fixture = NodeFixture::new(|cluster| {
+        cluster.resource_mut("db").operations.get_mut(&OpName::Monitor).unwrap().interval = Duration::from_secs(10);
+        cluster.add_health_check("db").interval = Some(Duration::from_secs(1));
+    });
+    fixture.add_assignment("db@n1");
+    fixture.sync_state();
+    fixture.advance(Duration::from_secs(3), agent_succeeds);
+    assert!(fixture.claim().is_some_and(|claim| claim.is_running()));
+    fixture
+}
+
+#[test]
+fn a_health_check_with_an_interval_runs_between_the_monitors_and_writes_nothing_to_the_log() {
+    let mut fixture = fixture_with_health_interval();
+    fixture.advance(Duration::from_secs(15), agent_succeeds);
+    let index = fixture.state.index;
+    let counts = RefCell::new([0, 0]);
+    fixture.advance(Duration::from_secs(60), |request| {
+        counts.borrow_mut()[usize::from(request.is_health_check_only)] += 1;
+        agent_succeeds(request)
+    });
+    let [monitors, checks] = counts.into_inner();
+    assert!((5..=6).contains(&monitors) && checks >= 45, "{monitors} monitors, {checks} checks");
+    assert_eq!(fixture.state.index, index);
+}
+
+#[test]
+fn a_failed_health_check_does_not_wait_for_the_monitor() {
+    let mut fixture = fixture_with_health_interval();
+    fixture.advance(Duration::from_secs(2), |request| {
+        if request.is_health_check_only { ExecStatus::Exited(1) } else { agent_succeeds(request) }
+    });
+    assert!(fixture.state.history[&claim_key("db@n1")].fail_count > 0);
+}

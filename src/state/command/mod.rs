@@ -544,6 +544,18 @@ pub enum Command {
         node: NodeId,
         incarnation: Incarnation,
     },
+    /// What the log had about the links of this node at `seen_index` was still true.
+    ConfirmLinks {
+        node: NodeId,
+        incarnation: Incarnation,
+        seen_index: LogIndex,
+    },
+    /// Replaces what this node has reported about external services and its addresses.
+    ReportChecks {
+        node: NodeId,
+        incarnation: Incarnation,
+        report: crate::CheckReport,
+    },
 }
 
 /// The verdict of a scheduled check of a fencing device.

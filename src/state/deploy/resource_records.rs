@@ -58,6 +58,8 @@ impl State {
             earlier_probes: _,
             // These are not about single resources.
             suspect_since: _,
+            awaited_link_confirmations: _,
+            check_reports: _,
             target: _,
             last_good: _,
             feature_level: _,

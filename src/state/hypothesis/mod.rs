@@ -80,6 +80,7 @@ impl Hypothesis<'_> {
     /// and takes only the Node documents.
     pub fn deploy(&mut self, spec: &Spec) {
         self.report_changed_files(spec);
+        self.pass_untried_external_checks(spec);
         let state = &mut *self.state;
         let is_new = state.spec().is_some_and(|deployed| !std::ptr::eq(&**deployed, spec) && **deployed != *spec);
         if is_new && let Some(target) = &mut state.target {

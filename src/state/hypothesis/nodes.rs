@@ -1,7 +1,7 @@
 //! What happens to the nodes of an imagined cluster, and what they report about themselves.
 
 use super::Hypothesis;
-use crate::{ClientLink, LinkFault, Membership};
+use crate::{ClientLink, ExternalCheckStatus, LinkFault, Membership};
 use hafen_model::{BootId, Incarnation, MonitorResult, NodeId, Spec};
 
 impl Hypothesis<'_> {
@@ -13,7 +13,34 @@ impl Hypothesis<'_> {
         }
         node.mark_suspect(&node.incarnation.boot.clone(), self.state.now_ms, reason);
         self.state.forget_probes_of_removed_services(name, self.state.now_ms);
+        self.fail_over_external_primaries(name);
         true
+    }
+
+    /// A check of an external service that is new, or has no result yet, passes on all nodes.
+    pub fn pass_untried_external_checks(&mut self, spec: &Spec) {
+        for (resource, check) in spec.external_checks() {
+            let is_deployed = self.state.spec().and_then(|deployed| deployed.external_check(resource)) == Some(check);
+            for node in spec.resource_nodes() {
+                if !is_deployed || self.state.external_check_status(resource, node).is_none() {
+                    let report = self.state.check_reports.entry(node.clone()).or_default();
+                    report.external.insert(resource.clone(), ExternalCheckStatus::Passed);
+                }
+            }
+        }
+    }
+
+    /// Whatever manages an external service is assumed to replace a primary that is lost.
+    fn fail_over_external_primaries(&mut self, lost_node: &NodeId) {
+        let Some(spec) = self.state.spec().cloned() else { return };
+        for (resource, _) in spec.external_checks().filter(|(_, check)| check.passes_on_one_node) {
+            if self.state.external_check_status(resource, lost_node) != Some(&ExternalCheckStatus::Passed) {
+                continue;
+            }
+            for status in self.state.check_reports.values_mut().filter_map(|report| report.external.get_mut(resource)) {
+                *status = ExternalCheckStatus::Passed;
+            }
+        }
     }
 
     /// The lease of a lost node runs out. Returns false if that concerns no service of `spec`, or has happened already.

@@ -318,7 +318,7 @@ impl State {
                 node.attributes.clear();
                 node.watchdog = None;
                 self.forget_unusable_devices(node_name);
-                self.observations.remove(node_name);
+                self.forget_observations_of(node_name);
             }
         }
         if self.has_disk_rolled_back(node_name, boot) {

@@ -264,7 +264,7 @@ impl State {
         self.store_node_numbers(node_name);
         self.nodes.remove(node_name);
         self.fencing_latencies.remove(node_name);
-        self.observations.remove(node_name);
+        self.forget_observations_of(node_name);
         self.revoke_admission(ctx, node_name);
         self.previously_distrusted.extend(self.distrusted_devices.remove(node_name).unwrap_or_default().into_keys());
         self.history.retain(|key, _| &key.node != node_name);

@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod attributes;
+pub(crate) mod check_reports;
 pub(crate) mod devices;
 pub(crate) mod earlier_probes;
 mod evidence;

@@ -2,8 +2,8 @@
 //! Whether that calls for an action depends on what the other nodes see.
 
 use crate::apply::ApplyContext;
-use crate::{EventKind, Refusal, State};
-use hafen_model::{Incarnation, NodeId, Resource, ResourceId, Spec};
+use crate::{EventKind, Feature, Refusal, State};
+use hafen_model::{Incarnation, LogIndex, NodeId, Resource, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -116,12 +116,44 @@ impl State {
         for (link, _) in observations.down_links() {
             if previous.down_links().all(|(other, _)| other != link) {
                 ctx.emit_event(EventKind::Failed, Some(node), None, link.describe_loss(node));
+                self.await_link_confirmations(node);
             }
         }
         if *observations != NodeObservations::default() {
             self.observations.insert(node.clone(), observations.clone());
         }
         Ok(())
+    }
+
+    /// A switch that fails takes the links of all nodes, and may also delay their reports. So silence is no sign of a link.
+    fn await_link_confirmations(&mut self, node_without_link: &NodeId) {
+        let Some(spec) = self.spec_if_has(Feature::LinkConfirmations) else { return };
+        let nodes = Vec::from_iter(spec.resource_nodes().filter(|node| *node != node_without_link).cloned());
+        for node in nodes {
+            self.awaited_link_confirmations.insert(node, self.index);
+        }
+    }
+
+    pub(crate) fn apply_link_confirmation(
+        &mut self,
+        node: &NodeId,
+        incarnation: &Incarnation,
+        seen_index: LogIndex,
+    ) -> Result<(), Refusal> {
+        self.check_current_daemon_run(node, incarnation)?;
+        let lost_at = self.awaited_link_confirmations.get(node).ok_or(Refusal::NothingToDo)?;
+        if seen_index < *lost_at {
+            return Err(Refusal::StaleObservation);
+        }
+        self.awaited_link_confirmations.remove(node);
+        Ok(())
+    }
+
+    /// Call this when the boot of a node has ended.
+    pub(crate) fn forget_observations_of(&mut self, node: &NodeId) {
+        self.observations.remove(node);
+        self.awaited_link_confirmations.remove(node);
+        self.check_reports.remove(node);
     }
 
     /// Whether clients cannot reach the resource on this node.
@@ -164,6 +196,9 @@ impl State {
     }
 
     pub fn is_check_failing(&self, resource: &ResourceId, node: &NodeId) -> bool {
+        if let Some(status) = self.external_check_status(resource, node) {
+            return *status != crate::ExternalCheckStatus::Passed;
+        }
         self.observations.get(node).is_some_and(|observations| observations.failing_checks.contains(resource))
     }
 }

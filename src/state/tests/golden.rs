@@ -455,7 +455,16 @@ fn format6_sample() -> (Entry, State) {
     let mut commands = commands.to_vec();
     commands.push(Command::Disk(DiskCommand::Switch { switch, by: "ann".into() }));
     let incarnation = incarnation("n3", 1, 1);
-    commands.push(Command::ProbeNotRun { resource: "web".into(), node: "n3".into(), incarnation });
+    commands.push(Command::ProbeNotRun { resource: "web".into(), node: "n3".into(), incarnation: incarnation.clone() });
+    let seen_index = hafen_model::LogIndex(7);
+    state.awaited_link_confirmations.insert("n3".into(), seen_index);
+    commands.push(Command::ConfirmLinks { node: "n3".into(), incarnation: incarnation.clone(), seen_index });
+    let report = crate::CheckReport {
+        external: [("web".into(), crate::ExternalCheckStatus::Failed("no answer".into()))].into(),
+        address_conflicts: [([192, 0, 2, 80].into(), "02:00:00:00:00:09".into())].into(),
+    };
+    state.check_reports.insert("n3".into(), report.clone());
+    commands.push(Command::ReportChecks { node: "n3".into(), incarnation, report });
     (Entry { at_ms: 95, commands }, state)
 }
 

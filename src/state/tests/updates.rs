@@ -38,7 +38,7 @@ impl StateFixture {
 
     fn set_health_check(&mut self, address: &str) {
         let method = HealthCheckMethod::Tcp(address.into());
-        let health = Some(HealthCheck { method, timeout: HealthCheck::DEFAULT_TIMEOUT, failures: 1 });
+        let health = Some(HealthCheck { failures: 1, ..HealthCheck::new(method) });
         let sets = &mut Arc::make_mut(&mut self.manifests.spec.files).sets;
         sets.insert(FileSetId::Resource("api".into()), FileSet { health, ..FileSet::default() });
     }

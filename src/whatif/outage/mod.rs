@@ -21,7 +21,7 @@ use crate::healthy::healthy_state;
 use crate::unplaced::{UnplacedResource, unplaced_resources};
 use hafen_model::spec::stateless::lease_ttl;
 use hafen_model::{
-    CloneSpec, NodeId, OnFail, OpName, OrderAction, OrderStrength, ResourceId, Spec, Strength, duration,
+    CloneSpec, HealthCheck, NodeId, OnFail, OpName, OrderAction, OrderStrength, ResourceId, Spec, Strength, duration,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -450,6 +450,11 @@ impl<'a> DependencyChains<'a> {
         let regular_monitors =
             [OpName::Monitor, OpName::MonitorPromoted].into_iter().filter_map(|op| document.operations.get(&op));
         let regular_monitors = regular_monitors.map(|op| match self.spec.files.health_check(name) {
+            Some(HealthCheck { interval: Some(interval), timeout, failures, .. }) => SlowestMonitor {
+                interval: interval.saturating_mul(*failures),
+                timeout: timeout.saturating_mul(*failures),
+                depth: MonitorDepth::RepeatedHealthChecks,
+            },
             Some(check) => SlowestMonitor {
                 interval: op.interval.saturating_mul(check.failures),
                 timeout: op.timeout.saturating_add(check.timeout).saturating_mul(check.failures),

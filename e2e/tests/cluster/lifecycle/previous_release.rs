@@ -160,6 +160,44 @@ fn the_previous_release_is_upgraded_under_load_with_a_downgrade_and_a_power_cut(
 
 #[test]
 #[ignore = "needs the previous release: make upgrade-test"]
+fn addresses_are_taken_over_without_a_gap() {
+    let cluster = Cluster::with_systemd(3, |lab| {
+        lab.install(&previous_program());
+        install_hafen_units(lab);
+    });
+    for node in cluster.lab.nodes() {
+        node.sh(&format!("ip address add fd77::1{}/64 dev eth0 nodad", &node.name()[1..])).ok();
+    }
+    let mut manifests = quickstart();
+    let mut services = String::new();
+    for (number, is_stateless) in [(80, false), (81, true)] {
+        let addresses = format!("address: [10.77.0.{number}/24, \"fd77::{number}/64\"]");
+        let spec = format!("agent: \"ocf:heartbeat:Dummy\", nodes: [n2], {addresses}, stateless: {is_stateless}");
+        services += &document("Resource", &format!("app{number}"), &spec);
+    }
+    manifests.insert("web.yaml".into(), services);
+    cluster.push_and_settle(&manifests);
+    let node = cluster.lab.node("n2");
+    let has_all_addresses = r"[ $(ip address | grep -cE '[.:]8[01]/') = 4 ]";
+    wait_for_command(&cluster, "n2", has_all_addresses);
+    node.sh("setsid ip monitor address >/run/changes 2>&1 &").ok();
+
+    for name in NODES {
+        restart_into(&cluster, name, &hafen_binary().expect("it was built"));
+    }
+    cluster.hafen("n1", "upgrade --finish").ok();
+    wait_for_command(&cluster, "n2", "ip route get fd77::1 | grep -qF 'src fd77::12 '");
+    let changes = node.sh("cat /run/changes").ok();
+    assert!(changes.contains("10.77.0.81/24") && !changes.contains("Deleted"), "{changes}");
+    node.sh(has_all_addresses).ok();
+
+    cluster.hafen("n1", "drain n2 --force").ok();
+    node.sh("! ip address | grep -E '[.:]8[01]/'").ok();
+    assert_contains(&node.sh("ip -6 route").ok(), "fd77::/64 dev eth0");
+}
+
+#[test]
+#[ignore = "needs the previous release: make upgrade-test"]
 fn a_deployed_revision_that_a_new_check_refuses_keeps_running() {
     let cluster = Cluster::with_systemd(3, |lab| {
         lab.install(&previous_program());

@@ -1,7 +1,9 @@
 //! The kinds of services, with real agents and programs.
 
+mod addresses;
 mod clones;
 mod databases;
+mod external;
 mod files;
 mod logs;
 mod migration;

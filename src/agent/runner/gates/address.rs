@@ -11,7 +11,7 @@
 
 use super::{GatedAction, POLL_INTERVAL, lock};
 use crate::address::{find_neighbor, is_local};
-use crate::gate::connections::{ConnectionFilter, OpenConnections};
+use crate::gate::connections::{ConnectionFilter, OpenConnections, PortFilter};
 use crate::gate::{GateError, LocalDelivery, Ruleset};
 use crate::haproxy;
 use hafen_model::{ActionKind, AgentOutcome, AgentRequest};
@@ -48,7 +48,7 @@ impl GatedAction<'_> {
     async fn stop_address(&self, address: IpAddr) -> AgentOutcome {
         if is_local(address) {
             self.close_connections(address, &[], HOLD_LIMITS).await;
-        } else if self.runner.gates.rules.has_local_delivery(&self.request.instance) {
+        } else if !self.runner.gates.rules.locally_delivered_ports(&self.request.instance).is_empty() {
             let limits = CloseLimits { idle: FORWARDED_IDLE_TIME, busy: self.settings.gate.drain };
             self.close_connections(address, &[], limits).await;
         }
@@ -110,7 +110,8 @@ impl GatedAction<'_> {
 
     /// Holds the new connections of these clients, or of all if there are none, and ends their open ones.
     async fn close_connections(&self, address: IpAddr, clients: &[IpAddr], limits: CloseLimits) {
-        let filter = ConnectionFilter { address: Some(address), ports: &self.settings.gate.ports, clients };
+        let filter =
+            ConnectionFilter { address: Some(address), ports: PortFilter::Only(&self.settings.gate.ports), clients };
         let started_at = Instant::now();
         self.install_rules(Ruleset::Hold { address, clients }, self.max_duration()).await;
         let mut balancer_to_reload = self.settings.balancer.as_ref();

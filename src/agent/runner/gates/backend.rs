@@ -5,7 +5,7 @@
 
 use super::{GatedAction, POLL_INTERVAL};
 use crate::gate::Ruleset;
-use crate::gate::connections::{ConnectionFilter, OpenConnections};
+use crate::gate::connections::{ConnectionFilter, OpenConnections, PortFilter};
 use hafen_model::{ActionKind, AgentOutcome, ExecStatus, OnFail, OpName};
 use std::time::Instant;
 
@@ -35,7 +35,8 @@ impl GatedAction<'_> {
 
     async fn drain(&self) {
         let started_at = Instant::now();
-        let filter = ConnectionFilter { address: None, ports: &self.settings.gate.ports, clients: &[] };
+        let filter =
+            ConnectionFilter { address: None, ports: PortFilter::Only(&self.settings.gate.ports), clients: &[] };
         while self.may_wait()
             && started_at.elapsed() < self.settings.gate.drain
             && self.open_connections(filter).await != OpenConnections::None

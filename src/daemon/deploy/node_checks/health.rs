@@ -64,7 +64,12 @@ fn judge_results(
     is_check_to_blame: bool,
     findings: &mut Findings,
 ) {
-    let fails_everywhere = results.iter().all(|(_, result)| matches!(result, HealthCheckResult::Failed(_)));
+    let fails_everywhere = results.iter().all(|(_, result)| match result {
+        HealthCheckResult::Passed => false,
+        HealthCheckResult::Failed(_) => true,
+        // Nothing else would notice that such a service has failed.
+        HealthCheckResult::NotRun(_) => spec.external_check(resource).is_some(),
+    });
     for (node, result) in results {
         let message = match result {
             HealthCheckResult::Passed => continue,

@@ -5,6 +5,7 @@ use crate::findings::{Code, FindingReport};
 use crate::resolve::InheritedSettingsChain;
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::RawResource;
+use hafen_model::spec::address::is_built_in_param;
 use hafen_model::spec::exclusive::GUEST_AGENTS;
 use hafen_model::{AgentRef, Kind, QuorumLoss};
 use std::collections::BTreeSet;
@@ -60,6 +61,7 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
             check_quorum_loss(tree, topology, doc, raw, report);
         }
         check_address(doc, raw, report);
+        warn_about_unused_address_params(doc, raw, report);
     }
 }
 
@@ -148,6 +150,20 @@ fn check_address(doc: &ManifestDoc, raw: &RawResource, report: &mut FindingRepor
     };
     let message = format!("the address of `{}` cannot get a lifetime, so two nodes could have it", doc.name);
     report.add(Code::ContradictingFields, doc.file, doc.span(path), message, Some(help.to_owned()));
+}
+
+/// hafen adds a stateless address itself, because the agent cannot give it a lifetime.
+fn warn_about_unused_address_params(doc: &ManifestDoc, raw: &RawResource, report: &mut FindingReport) {
+    if !raw.agent.parse::<AgentRef>().is_ok_and(|agent| agent.is_floating_address()) {
+        return;
+    }
+    for (name, _) in raw.params.iter().flatten() {
+        if !is_built_in_param(name) && name != "network_namespace" {
+            let message = format!("`{name}` has no effect on a stateless address, which hafen adds without the agent");
+            let help = format!("remove `{name}`, or `stateless`");
+            report.add(Code::NoEffect, doc.file, doc.key_span(&["params", name]), message, Some(help));
+        }
+    }
 }
 
 fn is_one_of(agent: &AgentRef, names: &[&str]) -> bool {

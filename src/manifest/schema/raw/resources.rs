@@ -22,8 +22,8 @@ inheritable! {
 
     /// One service.
     struct RawResource {
-        /// The agent: `ocf:PROVIDER:TYPE` or `systemd:UNIT`. Agents of other classes (`CLASS:TYPE`) can appear in
-        /// plans, but are never run.
+        /// `ocf:PROVIDER:TYPE`, `systemd:UNIT`, or `ocf:hafen:External` for a service that hafen only watches. Agents
+        /// of other classes (`CLASS:TYPE`) can appear in plans, but are never run.
         #[schemars(extend("format" = "hafen-agent"))]
         agent: String,
         /// The only nodes that may run it: names or `matchLabels`. hafen generates a required Location `NAME-nodes`.
@@ -175,6 +175,11 @@ documents! {
         http: Option<String>,
         /// A `HOST:PORT` that must accept a connection.
         tcp: Option<String>,
+        /// The time between two checks. By default the check runs with each monitor, and that of an external service
+        /// every second.
+        interval: Option<RawDuration>,
+        /// On how many nodes the check of an external service passes; default `AllNodes`.
+        passes_on: Option<PassesOn>,
         /// How long one check may take; default 5s.
         timeout: Option<RawDuration>,
         /// The number of failed checks in a row at which the monitor fails; default 3.
@@ -279,6 +284,14 @@ documents! {
         /// The maximum number of promoted replicas on one node; default 1.
         per_node: Option<u32>,
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+pub enum PassesOn {
+    /// Each node can serve. If the check fails on all of them, the address stays where it is.
+    AllNodes,
+    /// Only the primary passes. No other node ever keeps the address.
+    OneNode,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]

@@ -38,7 +38,8 @@ pub fn spec_for_cluster(mut spec: Spec, state: &State) -> Spec {
 /// The actions and the outages that the manifests in `spec` would cause if they became the target.
 pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     let id = plan_id(spec, state);
-    let state = state.before_target(spec);
+    let mut state = state.before_target(spec);
+    state.suppose().pass_untried_external_checks(spec);
     let builder = PlanViewBuilder { spec, state: &state, stalled_updates: plan::predict_stalled_updates(spec, &state) };
     let plan::Prediction { actions, mut outages } = plan::predict_without_operator(spec, &state);
     outages.retain(|outage| !builder.is_covered_by_other_instances(outage, &actions));

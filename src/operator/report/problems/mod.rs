@@ -5,6 +5,7 @@
 //! The messages that describe the problems are in [`text`].
 
 pub(crate) mod causes;
+mod check_reports;
 mod conditions;
 mod connections;
 mod operator_tasks;
@@ -84,6 +85,7 @@ impl ProblemDetector<'_> {
         let mut problem_kinds = Vec::new();
         problem_kinds.extend(self.rebooted_nodes());
         problem_kinds.extend(self.observed_faults());
+        problem_kinds.extend(check_reports::problems(self.input.state));
         problem_kinds.extend(self.sole_voter());
         problem_kinds.extend(self.missing_agents());
         problem_kinds.extend(self.failed_fencing_problem());

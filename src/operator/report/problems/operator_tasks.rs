@@ -72,6 +72,9 @@ impl ProblemDetector<'_> {
             | ProblemKind::LinksDown { .. }
             | ProblemKind::ClientLinkDown { .. }
             | ProblemKind::CheckFailsEverywhere { .. }
+            | ProblemKind::AddressConflict { .. }
+            | ProblemKind::ExternalCheckFails { .. }
+            | ProblemKind::SeveralExternalPrimaries { .. }
             | ProblemKind::InstanceWaiting { .. }
             | ProblemKind::NotPromoted { .. }
             | ProblemKind::NoFirstPrimary { .. }

@@ -16,6 +16,9 @@ pub(crate) fn subject(problem: &ProblemKind) -> String {
         Kind::PairAlone { peer, .. } => format!("vote {peer}"),
         Kind::ClientLinkDown { node, link, .. } => format!("link {node} {}", String::from(link.clone())),
         Kind::CheckFailsEverywhere { resource } => format!("check {resource}"),
+        Kind::AddressConflict { address, .. } => format!("address {address}"),
+        Kind::ExternalCheckFails { resource, node, .. } => format!("check {resource} {node}"),
+        Kind::SeveralExternalPrimaries { resource, .. } => format!("primaries {resource}"),
         Kind::LinksDown { node, .. } => format!("links {node}"),
         Kind::InstanceFailed { instance, .. }
         | Kind::InstanceBlocked { instance, .. }

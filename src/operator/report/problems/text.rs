@@ -152,6 +152,24 @@ fn describe(kind: &ProblemKind) -> Description {
                 .detail("it keeps running; look at its `health`, and at what it depends on".to_owned())
                 .next_step(format!("run `hafen logs {resource}`"))
         }
+        ProblemKind::AddressConflict { node, address, hardware_address } => {
+            Description::new(format!("the machine {hardware_address} answers for {address}, which is on {node}"))
+                .detail("some clients reach that machine instead".to_owned())
+                .next_step(format!(
+                    "remove {address} from that machine; your switch shows the port of {hardware_address}"
+                ))
+        }
+        ProblemKind::ExternalCheckFails { resource, node, has_run } => {
+            let outcome = if *has_run { "fails" } else { "cannot be run" };
+            Description::new(format!("the health check of {resource} {outcome} on {node}"))
+                .detail("no address moves to that node, and hafen does not restart an external service".to_owned())
+                .next_step(format!("run `hafen logs {resource} --node {node}`"))
+        }
+        ProblemKind::SeveralExternalPrimaries { resource, nodes } => {
+            Description::new(format!("the health check of {resource} passes on {}", nodes.join(" and ")))
+                .detail("its manifest says `passesOn: OneNode`, so there may be two primaries".to_owned())
+                .next_step("look at the program that chooses the primary, or fix `health`".to_owned())
+        }
         ProblemKind::LinksDown { node, links } => {
             let links: Vec<String> = links.iter().map(ToString::to_string).collect();
             let (noun, verb) = if links.len() == 1 { ("link", "is") } else { ("links", "are") };

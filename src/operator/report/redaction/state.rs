@@ -25,6 +25,7 @@ pub fn redacted_state(original: &State) -> State {
         disks,
         guest_records,
         observations,
+        check_reports,
         // The other fields hold no output of a program.
         feature_level: _,
         generation: _,
@@ -55,6 +56,7 @@ pub fn redacted_state(original: &State) -> State {
         probed_addresses: _,
         earlier_probes: _,
         suspect_since: _,
+        awaited_link_confirmations: _,
         fenced_for_stop_until_ms: _,
         clock_set_back_ms: _,
         last_attempt: _,
@@ -112,6 +114,9 @@ pub fn redacted_state(original: &State) -> State {
         host.faults.iter_mut().filter_map(hafen_state::HostFault::error_mut).for_each(redact_output);
     }
     observations.values_mut().flat_map(|node| node.refused_calls.values_mut()).for_each(redact_output);
+    for report in check_reports.values_mut() {
+        report.external.values_mut().filter_map(hafen_state::ExternalCheckStatus::reason_mut).for_each(redact_output);
+    }
     nodes.values_mut().for_each(redact_node);
     attempts.values_mut().for_each(redact_fence_attempt);
     distrusted_devices.values_mut().flat_map(|devices| devices.values_mut()).for_each(redact_output);

@@ -50,6 +50,10 @@ pub fn place_avoiding_lost_links<'ctx, 'a>(
 
 fn link_bans(ctx: &PlanContext<'_>) -> LinkBans {
     let mut bans = LinkBans::new();
+    let mut unconfirmed_nodes = Vec::new();
+    for name in ctx.state.awaited_link_confirmations.keys() {
+        unconfirmed_nodes.extend(ctx.node_indexes.get(name).copied());
+    }
     for (node_name, observations) in &ctx.state.observations {
         let Some(&node) = ctx.node_indexes.get(node_name) else { continue };
         for (link, fault) in observations.link_faults.iter().filter(|(link, _)| !is_dead_router(ctx, link)) {
@@ -57,6 +61,10 @@ fn link_bans(ctx: &PlanContext<'_>) -> LinkBans {
             for &resource in names.filter_map(|name| ctx.resource_indexes.get(name)) {
                 if fault.kind == LinkFaultKind::Down || !is_placed_on(ctx, resource, node) {
                     bans.entry(resource).or_default().push(node);
+                }
+                if fault.kind == LinkFaultKind::Down {
+                    let others = unconfirmed_nodes.iter().filter(|other| !is_placed_on(ctx, resource, **other));
+                    bans.entry(resource).or_default().extend(others);
                 }
             }
         }

@@ -309,6 +309,7 @@ impl<'ctx, 'a> Placer<'ctx, 'a> {
             scores = self.add_colocation_scores(unit, scores, pass.as_dependant);
             scores = self.add_dependant_scores(unit, scores, pass.as_with_resource);
         }
+        scores = self.prefer_working_instances(unit, scores);
         self.emptiest_node = None;
         // A clone checks the capacity for each replica later, in `choose_node_for_instance`.
         if self.ctx.uses_capacity && matches!(self.ctx.units[unit], PlacementUnit::Primitive(_)) {

@@ -85,6 +85,10 @@ impl State {
     pub fn health_check_for(&self, key: &ClaimKey, action: ActionKind) -> Option<&HealthCheck> {
         let (spec, resource) = (self.spec()?, &key.instance.resource);
         let check = spec.files.health_check(resource)?;
+        // Its check decides where it is placed, and fails no operation.
+        if spec.external_check(resource).is_some() {
+            return None;
+        }
         let Some(claim) = self.claims.get(key) else { return Some(check) };
         if action == ActionKind::Monitor
             && self.has_untried_check(spec, key)

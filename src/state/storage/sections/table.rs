@@ -80,6 +80,8 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         excused_claims,
         earlier_probes,
         suspect_since,
+        awaited_link_confirmations,
+        check_reports,
         leases,
         probed_addresses,
         fenced_for_stop_until_ms,
@@ -170,6 +172,13 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         row("excused_claims", Feature::ExcusedOperations, Export::Omitted, Value(excused_claims)),
         row("earlier_probes", Feature::EarlierProbes, Export::AsSection, Value(earlier_probes)),
         row("suspect_since", Feature::EarlierProbes, Export::Omitted, Value(suspect_since)),
+        row(
+            "awaited_link_confirmations",
+            Feature::LinkConfirmations,
+            Export::AsSection,
+            Value(awaited_link_confirmations),
+        ),
+        row("check_reports", Feature::CheckReports, Export::AsSection, Value(check_reports)),
         row("leases", Feature::StatelessServices, Export::AsSection, Value(leases)),
         row("probed_addresses", Feature::StatelessServices, Export::AsSection, Value(probed_addresses)),
         row("clock_set_back_ms", Feature::ClockCorrections, Export::Omitted, Value(clock_set_back_ms)),
@@ -242,7 +251,9 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
     };
     let guests_setting = guests.feature_of_level_4();
     let guests_feature = if guests_setting.is_some() { Feature::ExtendedGuests } else { Feature::Guests };
-    let (files_setting, files_feature) = if files.has_replication() {
+    let (files_setting, files_feature) = if files.has_health_interval() {
+        (Some("an external service, or `interval` in `health`"), Feature::CheckReports)
+    } else if files.has_replication() {
         (Some("`database` or `replication`"), Feature::ReplicationCommands)
     } else if let Some(setting) = files.feature_of_level_4() {
         (Some(setting), Feature::ExtendedFileSets)

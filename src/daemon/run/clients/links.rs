@@ -99,7 +99,7 @@ fn check_links(
     recall_interfaces(watcher, spec, state, node);
     let lost_links = watcher.lost_links(spec, silent_routers);
     let mut events = Vec::new();
-    for resource in watcher.missing_addresses(spec) {
+    for resource in watcher.addresses_to_repair(spec, state.claims_on(node).map(|(key, _)| &key.instance.resource)) {
         // Without a link, the address could not be added again.
         if lost_links
             .iter()

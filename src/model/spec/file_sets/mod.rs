@@ -4,6 +4,8 @@
 //! a new field needs only a default value for old data to stay readable. A new field is not written while it has that
 //! value, so that the stored bytes and the digests of older commits stay the same.
 
+pub(crate) mod params;
+
 use crate::{Database, Digest, HealthCheck, NodeId, Params, Replication, ResourceId, Role, SecretRefs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -149,6 +151,10 @@ impl FileSets {
             }
         }
         (self.dialect == TemplateDialect::Ansible).then_some("a template with typed `params` or Ansible's filters")
+    }
+
+    pub fn has_health_interval(&self) -> bool {
+        self.sets.values().any(|file_set| file_set.health.as_ref().is_some_and(|check| check.interval.is_some()))
     }
 
     /// Whether a resource has a `promoteIf` command, which checks whether a replica is in sync.

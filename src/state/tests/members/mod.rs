@@ -1,5 +1,7 @@
 //! Nodes: joining, leaving, suspicion, evidence.
 
+mod observations;
+
 use super::*;
 
 #[test]
