@@ -45,10 +45,10 @@ impl RunnerInner {
         }
         let run_agent = self.run_ocf(request, provider, name, secrets, &env);
         // The instances of a clone derive other addresses from `ip`, or share it on purpose.
-        let is_single = request.definition.clone.is_none();
-        let Some(settings) = resource.address_settings().filter(|_| is_single || request.is_leased) else {
+        if request.definition.clone.is_some() && !request.is_leased {
             return run_agent.await;
-        };
+        }
+        let Some(settings) = resource.address_settings() else { return run_agent.await };
         let action = AddressAction { runner: self, request, settings };
         if request.is_leased || resource.is_basic_address() {
             return action.run_built_in().await;

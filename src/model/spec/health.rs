@@ -62,8 +62,10 @@ impl Spec {
 
     /// The same, if this node may be chosen for the service, and so runs its check.
     pub fn external_check_on(&self, resource: &ResourceId, node: &NodeId) -> Option<&HealthCheck> {
-        let is_eligible = self.files.of_resource(resource)?.eligible_nodes.contains_key(node);
-        self.external_check(resource).filter(|_| is_eligible)
+        if !self.files.of_resource(resource)?.eligible_nodes.contains_key(node) {
+            return None;
+        }
+        self.external_check(resource)
     }
 
     pub fn external_checks(&self) -> impl Iterator<Item = (&ResourceId, &HealthCheck)> {

@@ -48,7 +48,10 @@ impl CheckReporter {
     }
 
     pub fn run(&mut self, cx: &Context, out: &mut Output) {
-        let Some(spec) = cx.state.spec().filter(|_| cx.state.has(Feature::CheckReports)) else { return };
+        if !cx.state.has(Feature::CheckReports) {
+            return;
+        }
+        let Some(spec) = cx.state.spec() else { return };
         let committed = cx.state.check_reports.get(cx.node()).cloned().unwrap_or_default();
         let mut report =
             CheckReport { external: committed.external.clone(), address_conflicts: self.address_conflicts.clone() };

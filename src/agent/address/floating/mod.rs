@@ -80,7 +80,8 @@ impl FloatingAddresses {
         Ok(network.socket.put_address(&local, seconds)?)
     }
 
-    /// Keeps the address from harming its node, whoever has added it, and whatever has changed since.
+    /// Prevents the address from being chosen as a source, and its removal from deleting other addresses or routes. It also
+    /// fixes an address that another program has added.
     pub fn protect_node(&self, settings: &AddressSettings) -> Result<(), AddressError> {
         let mut lifetimes = self.lock();
         let network = Network::read()?;
