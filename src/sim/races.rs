@@ -9,7 +9,7 @@ use crate::testing::{
 };
 use crate::world::Sim;
 use crate::world::agents::SimulatedBehavior;
-use hafen_model::{ActionKind, OnFail, OpName, Pair, Promotable, QuorumLoss, Spec, found_by};
+use hafen_model::{ActionKind, OnFail, OpName, Pair, Promotable, QuorumLoss, Role, Spec, found_by};
 use hafen_state::{OverrideKind, OverrideScope, Phase};
 
 fn misbehave(sim: &mut Sim, host: usize, resource: &str, kind: ActionKind, behavior: SimulatedBehavior) {
@@ -115,6 +115,46 @@ found_by!(
     StartIgnoresUncommittedRestart,
     a_start_waits_for_a_restart_that_began_without_quorum
 );
+
+/// Cuts the active node off, until the leader has assigned its service elsewhere and fencing has failed. Then it returns.
+fn assert_return_keeps_claims(mut spec: Spec) {
+    for resource in spec.resources.values_mut() {
+        resource.quorum_loss = QuorumLoss::Freeze;
+    }
+    for_each_seed(&settled_sim(spec, |_| {}), 16, |sim, _| {
+        let claims_before = sim.newest_state().claims.clone();
+        let (active_key, _) = claims_before.iter().find(|(_, claim)| claim.role != Role::Unpromoted).unwrap();
+        let host = sim.host_index(&active_key.node);
+        sim.inject_fault(Fault::DeviceMisbehaves { host, behavior: SimulatedBehavior::Fails, duration_ms: FOREVER_MS });
+        sim.inject_fault(Fault::Isolated { host, duration_ms: FOREVER_MS });
+        run_for(sim, 15_000);
+        assert!(sim.newest_state().is_suspect(&active_key.node));
+        sim.cut_links.clear();
+        run_until_committed(sim, |state| state.is_online(&active_key.node));
+        run_for(sim, 5_000);
+        assert_eq!(sim.newest_state().claims, claims_before);
+    });
+}
+
+#[test]
+fn a_node_that_returns_keeps_the_service_that_was_assigned_elsewhere_meanwhile() {
+    assert_return_keeps_claims(spec_with(&[("db", "n1")]));
+}
+
+#[test]
+fn a_node_that_returns_migrates_nothing_away() {
+    let mut spec = spec_with(&[("db", "n1")]);
+    make_migratable(spec.resources.get_mut("db").unwrap());
+    assert_return_keeps_claims(spec);
+}
+
+#[test]
+fn a_node_that_returns_keeps_its_primary() {
+    let mut spec = spec_with(&[]);
+    spec.add_resource("drbd");
+    spec.add_clone("ms", "drbd").promotable = Some(Promotable { max: 1, per_node: 1 });
+    assert_return_keeps_claims(spec);
+}
 
 #[test]
 fn a_live_migration_waits_until_its_destination_has_read_its_claim() {

@@ -22,7 +22,7 @@ use commit_status::CommitStatusSender;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, InstanceId, LogIndex, NodeId, Spec};
 use hafen_plan::{self as plan, InstanceVerdict};
-use hafen_state::{Command, Feature, Membership, State};
+use hafen_state::{AssignmentChange, Command, Feature, Membership, State};
 use health::ClusterHealth;
 use membership::BootsWithRestoredDisk;
 use peer_leases::PeerLeases;
@@ -100,6 +100,7 @@ impl LeaderDuties {
         commands.extend(self.failure_detector.commands(cx, &peer_observations));
         let health = ClusterHealth { plan_verdicts: &self.plan_verdicts, is_plan_idle: plan_commands.is_empty() };
         commands.extend(plan_commands);
+        commands.extend(assignment_after_returns(cx, &commands));
         commands.extend(self.peer_leases.watchdog_elapsed_commands(cx));
         commands.extend(self.peer_leases.stateless_expiry_commands(cx));
         commands.extend(completed_moves::commands_to_clear_overrides(&cx.state));
@@ -172,11 +173,7 @@ impl LeaderDuties {
             }
             return commands;
         }
-        if cx.state.has(Feature::StaleCommandChecks) {
-            commands.push(Command::AssignIfCurrent { leader, seen_index: cx.state.index, changes: assignment_changes });
-        } else {
-            commands.push(Command::Assign { leader, changes: assignment_changes });
-        }
+        commands.push(assign_command(cx, assignment_changes));
         commands
     }
 
@@ -226,6 +223,29 @@ impl LeaderDuties {
     pub fn next_commit_status_due(&self, cx: &Context) -> Option<Duration> {
         self.commit_status_sender.next_due(cx)
     }
+}
+
+fn assign_command(cx: &Context, changes: Vec<AssignmentChange>) -> Command {
+    let leader = cx.incarnation().clone();
+    if cx.state.has(Feature::StaleCommandChecks) {
+        Command::AssignIfCurrent { leader, seen_index: cx.state.index, changes }
+    } else {
+        Command::Assign { leader, changes }
+    }
+}
+
+/// Plans again if `commands` end a suspicion. The new assignment must be in the same entry, because the node that returns
+/// would at once stop the services that were assigned elsewhere while it was lost.
+fn assignment_after_returns(cx: &Context, commands: &[Command]) -> Option<Command> {
+    if !commands.iter().any(|command| matches!(command, Command::ClearSuspicion { .. })) {
+        return None;
+    }
+    let spec = cx.state.spec()?;
+    let mut state = State::clone(&cx.state);
+    // The log skips a refused command too.
+    let _ = state.suppose().commit(commands.to_vec(), cx.state.now_ms);
+    let changes = plan::assign_avoiding_silent_nodes(spec, &state, &silent_online_nodes(cx, spec)).changes(&state);
+    (!changes.is_empty()).then(|| assign_command(cx, changes))
 }
 
 /// The next step of each switchover. The committed assignment must be the one that the leader wants.

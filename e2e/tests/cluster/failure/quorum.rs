@@ -84,6 +84,9 @@ fn without_a_quorum_a_frozen_service_goes_on_and_nobody_takes_it_over_unproven()
     lab.wait_until(WAIT_TIMEOUT, "all are online", || cluster.online_nodes(&other_node).len() == 3);
     cluster.settle();
     assert!(cluster.serving_node().is_some());
+    // A fencing that has begun again may succeed now. Without one, nothing has a reason to stop.
+    let events = cluster.events(&other_node);
+    assert!(was_fenced(&cluster, &other_node) || !events.contains("web-server stopped"), "{events}");
 }
 
 fn has_failed_fencing_attempt(cluster: &Cluster, seen_by: &str) -> bool {
