@@ -196,8 +196,8 @@ pub enum NodeEvent {
     LostLinks(LostLinks),
     /// One health check of an external service has ended on this node.
     ExternalCheckFinished { resource: ResourceId, result: ExternalCheckResult },
-    /// All addresses of this node for which another machine answers, each with the hardware address of that machine.
-    AddressConflicts(std::collections::BTreeMap<std::net::IpAddr, String>),
+    /// All addresses of this node for which another machine answers.
+    AddressConflicts(hafen_model::spec::address::AddressConflicts),
     /// All resources whose last health check on this node has failed.
     FailingChecks(BTreeSet<ResourceId>),
     /// What this node now finds wrong with the instances under verification.

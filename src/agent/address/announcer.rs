@@ -9,7 +9,7 @@ use super::links::carrier_change_count;
 use super::neighbors::{self, LinkAddress};
 use super::netlink::NetworkChanges;
 use super::network::Network;
-use hafen_model::spec::address::AddressSettings;
+use hafen_model::spec::address::{AddressConflicts, AddressSettings, HardwareAddress};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
@@ -83,7 +83,7 @@ impl Announcer {
 }
 
 /// The hardware address of another machine that answers, for each of these addresses that the node has too.
-pub async fn find_conflicts(claimed: Vec<AddressSettings>) -> io::Result<BTreeMap<IpAddr, String>> {
+pub async fn find_conflicts(claimed: Vec<AddressSettings>) -> io::Result<AddressConflicts> {
     let find = move || {
         let mut holders = neighbors::find_other_holders(&held_addresses(&claimed)?)?;
         if holders.is_empty() {
@@ -99,7 +99,7 @@ pub async fn find_conflicts(claimed: Vec<AddressSettings>) -> io::Result<BTreeMa
 }
 
 /// The machines that also answer for the node's own addresses. The networks of some clouds answer for every address.
-fn find_proxies(claimed: &[AddressSettings], holders: &BTreeMap<IpAddr, String>) -> io::Result<Vec<String>> {
+fn find_proxies(claimed: &[AddressSettings], holders: &AddressConflicts) -> io::Result<Vec<HardwareAddress>> {
     let network = Network::read()?;
     let mut own_addresses = Vec::new();
     for local in &network.addresses {

@@ -5,6 +5,7 @@
 
 use super::netlink::{Interface, RouteSocket};
 use crate::netlink::bytes_at;
+use hafen_model::spec::address::HardwareAddress;
 use nix::libc;
 use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, Socket, Type};
 use std::collections::BTreeMap;
@@ -56,7 +57,7 @@ pub(super) fn announce(addresses: &[LinkAddress]) -> io::Result<()> {
 }
 
 /// The hardware address of another machine that answers, for each address that has one.
-pub(super) fn find_other_holders(addresses: &[LinkAddress]) -> io::Result<BTreeMap<IpAddr, String>> {
+pub(super) fn find_other_holders(addresses: &[LinkAddress]) -> io::Result<BTreeMap<IpAddr, HardwareAddress>> {
     let sockets = send_to_neighbors(addresses, Purpose::Question)?;
     let mut answers = Vec::new();
     if let Some(socket) = &sockets.arp {
@@ -74,8 +75,7 @@ pub(super) fn find_other_holders(addresses: &[LinkAddress]) -> io::Result<BTreeM
     let own_interfaces = RouteSocket::open()?.interfaces()?;
     for (address, hardware_address) in answers {
         if own_interfaces.iter().all(|interface| interface.hardware_address != hardware_address) {
-            let digits = Vec::from_iter(hardware_address.iter().map(|byte| format!("{byte:02x}")));
-            holders.insert(address, digits.join(":"));
+            holders.insert(address, HardwareAddress::from_bytes(&hardware_address));
         }
     }
     Ok(holders)

@@ -59,7 +59,7 @@ fn try_probe_addresses(probes: &[AddressProbe]) -> io::Result<Vec<AddressStatus>
     let holders = neighbors::find_other_holders(&questions)?;
     for (probe, status) in probes.iter().zip(&mut statuses) {
         if let Some(mac_address) = holders.get(&probe.address) {
-            *status = AddressStatus::InUse { mac_address: mac_address.clone() };
+            *status = AddressStatus::InUse { mac_address: mac_address.to_string() };
         }
     }
     Ok(statuses)

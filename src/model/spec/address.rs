@@ -4,7 +4,9 @@
 //! itself, unless the resource needs something that only the agent can do.
 
 use crate::{AgentRef, AgentTraits, Resource};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
 pub const ADDRESS_AGENT: &str = "ocf:heartbeat:IPaddr2";
@@ -28,6 +30,26 @@ pub struct AddressSettings {
     /// Whether programs on the node may connect from this IPv6 address without asking for it.
     pub may_be_source: bool,
 }
+
+/// The address of an interface on its link, such as `02:00:00:00:00:09`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct HardwareAddress(String);
+
+impl HardwareAddress {
+    pub fn from_bytes(bytes: &[u8]) -> Self {
+        Self(Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).join(":"))
+    }
+}
+
+impl fmt::Display for HardwareAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// For each floating address that two machines have, the other machine.
+pub type AddressConflicts = BTreeMap<IpAddr, HardwareAddress>;
 
 impl Resource {
     /// None unless the resource is a floating address in the network namespace of its node.

@@ -4,6 +4,7 @@
 //! it in `report/problems/mod.rs`. These types are never serialized; the documents of the API carry their text.
 
 use super::PortView;
+use hafen_model::spec::address::HardwareAddress;
 use hafen_model::{ActionKind, NodeId, Origin, Provider, ResourceId, Revision};
 use hafen_state::pair::TieObstacle;
 use hafen_state::{ClaimKey, ReplicaBehindReason};
@@ -66,7 +67,7 @@ pub enum ProblemKind {
     AddressConflict {
         node: NodeId,
         address: std::net::IpAddr,
-        hardware_address: String,
+        hardware_address: HardwareAddress,
     },
     /// The health check of an external service has failed on a node on which it should pass, or cannot be run there.
     ExternalCheckFails {

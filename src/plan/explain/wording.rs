@@ -175,9 +175,7 @@ pub(crate) fn obstacle_hint(
                 "make it pass there, with the program that runs {resource}; `hafen logs {resource} --node {node}` shows its result"
             )
         }
-        ScoreSource::ProbeNotRun => {
-            format!("`journalctl -u hafen` on {node} shows why")
-        }
+        ScoreSource::ProbeNotRun => format!("`journalctl -u hafen` on {node} shows why"),
         ScoreSource::LinkFault => format!("`ip link` on {node} shows its interfaces"),
         ScoreSource::Diverged => format!("`hafen rejoin {resource} --on {node}` discards those writes"),
         ScoreSource::DiskBusy(DiskBusyReason::InUse { user, .. }) => {

@@ -4,10 +4,10 @@ use crate::context::Context;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::ResourceId;
+use hafen_model::spec::address::AddressConflicts;
 use hafen_model::text::excerpt;
 use hafen_state::{CheckReport, Command, ExternalCheckStatus, Feature};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 const MAX_REASON_CHARS: usize = 200;
 
@@ -22,7 +22,7 @@ pub enum ExternalCheckResult {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CheckReporter {
     external: BTreeMap<ResourceId, ExternalCheck>,
-    address_conflicts: BTreeMap<IpAddr, String>,
+    address_conflicts: AddressConflicts,
 }
 
 #[derive(Debug, Clone)]
@@ -43,7 +43,7 @@ impl CheckReporter {
         self.external.insert(resource, previous.after(result, settings.failures));
     }
 
-    pub fn set_address_conflicts(&mut self, conflicts: BTreeMap<IpAddr, String>) {
+    pub fn set_address_conflicts(&mut self, conflicts: AddressConflicts) {
         self.address_conflicts = conflicts;
     }
 

@@ -3,17 +3,16 @@
 
 use crate::apply::ApplyContext;
 use crate::{EventKind, Feature, Refusal, State};
+use hafen_model::spec::address::AddressConflicts;
 use hafen_model::{Incarnation, InstanceId, NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckReport {
     /// A service is missing until its first check has ended.
     pub external: BTreeMap<ResourceId, ExternalCheckStatus>,
-    /// The hardware address of the other machine, for each address that two machines have.
-    pub address_conflicts: BTreeMap<IpAddr, String>,
+    pub address_conflicts: AddressConflicts,
 }
 
 /// Each reason may quote the output of a program.

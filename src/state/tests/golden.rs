@@ -6,6 +6,7 @@
 use super::*;
 use crate::pair::{Alone, AloneProof};
 use crate::storage::snapshot::{FORMAT, SnapshotError, decode, decode_entry, encode, encode_entry};
+use hafen_model::spec::address::HardwareAddress;
 
 fn format1_sample() -> (Entry, State) {
     let mut fixture = StateFixture::new();
@@ -461,7 +462,7 @@ fn format6_sample() -> (Entry, State) {
     commands.push(Command::ConfirmLinks { node: "n3".into(), incarnation: incarnation.clone(), seen_index });
     let report = crate::CheckReport {
         external: [("web".into(), crate::ExternalCheckStatus::Failed("no answer".into()))].into(),
-        address_conflicts: [([192, 0, 2, 80].into(), "02:00:00:00:00:09".into())].into(),
+        address_conflicts: [([192, 0, 2, 80].into(), HardwareAddress::from_bytes(&[2, 0, 0, 0, 0, 9]))].into(),
     };
     state.check_reports.insert("n3".into(), report.clone());
     commands.push(Command::ReportChecks { node: "n3".into(), incarnation, report });

@@ -1,6 +1,7 @@
 //! What nodes report about their links, their addresses and external services.
 
 use super::*;
+use hafen_model::spec::address::HardwareAddress;
 
 fn upgraded_fixture() -> StateFixture {
     let mut fixture = StateFixture::new();
@@ -51,7 +52,7 @@ fn a_conflict_is_one_event_and_a_report_ends_with_its_boot() {
     let mut fixture = upgraded_fixture();
     let report = CheckReport {
         external: [("web".into(), ExternalCheckStatus::Passed)].into(),
-        address_conflicts: [("192.0.2.80".parse().unwrap(), "02:00:00:00:00:09".into())].into(),
+        address_conflicts: [("192.0.2.80".parse().unwrap(), HardwareAddress::from_bytes(&[2, 0, 0, 0, 0, 9]))].into(),
     };
     let command = Command::ReportChecks { node: "n2".into(), incarnation: incarnation("n2", 1, 1), report };
     let texts = Vec::from_iter(fixture.apply_for_events(command.clone()).into_iter().map(|event| event.text));
