@@ -40,6 +40,7 @@ const ROWS: [(&str, Event); 7] = [
 fn bench_addresses() {
     println!("\n| outage in s | hafen | keepalived |\n|---|---|---|");
     for (name, event) in ROWS {
+        let (mut hafen_outages, mut keepalived_outages) = (Vec::new(), Vec::new());
         for round in 0..round_count() {
             // An outage depends on the time since the last advertisement or check, so the rounds cover that second.
             let age = CLUSTER_AGE + Duration::from_secs_f64(round as f64 / round_count() as f64);
@@ -48,9 +49,16 @@ fn bench_addresses() {
                     [Manager::Hafen, Manager::Keepalived].map(|it| scope.spawn(move || measure(it, event, age)));
                 threads.map(|thread| thread.join().expect("the lab works"))
             });
-            println!("| {name} | {hafen} | {keepalived} |");
+            hafen_outages.push(hafen);
+            keepalived_outages.push(keepalived);
         }
+        println!("| {name} | {} | {} |", median_and_range(hafen_outages), median_and_range(keepalived_outages));
     }
+}
+
+fn median_and_range(mut outages: Vec<Outage>) -> String {
+    outages.sort();
+    format!("{} ({} to {})", outages[outages.len() / 2], outages[0], outages[outages.len() - 1])
 }
 
 fn measure(manager: Manager, event: Event, age: Duration) -> Outage {
