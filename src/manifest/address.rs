@@ -65,7 +65,7 @@ fn address_problem(resource: &Resource) -> Option<(String, String)> {
         IpAddr::V6(address) if address.is_unicast_link_local() && !resource.params.contains_key("nic") => Some((
             format!("the link-local address {address} needs an interface"),
             format!(
-                "write it as in `address: [{{ ip: \"{address}/64\", interface: eth0 }}]`, or set the parameter `nic`"
+                "write it as in `address: {{ ip: \"{address}/64\", interface: eth0 }}`, or set the parameter `nic`"
             ),
         )),
         IpAddr::V6(_) => None,

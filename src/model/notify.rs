@@ -4,6 +4,45 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum NotificationKind {
+    Healthy,
+    /// The cluster has problems, and they differ from those that were reported last.
+    Degraded,
+    /// A node has been off without leaving the cluster: it was fenced, confirmed off, or has rebooted.
+    Fenced,
+    FencingFailed,
+    QuorumLost,
+    QuorumRestored,
+    Test,
+    /// Like `Degraded`, but clients cannot use some services.
+    Down,
+    /// `hafen fence test` has switched a node off.
+    FencingTested,
+}
+
+impl NotificationKind {
+    pub const ALL: [Self; 9] = [
+        Self::Down,
+        Self::Degraded,
+        Self::Healthy,
+        Self::Fenced,
+        Self::FencingFailed,
+        Self::FencingTested,
+        Self::QuorumLost,
+        Self::QuorumRestored,
+        Self::Test,
+    ];
+
+    pub fn is_about_fencing(self) -> bool {
+        matches!(self, Self::Fenced | Self::FencingFailed | Self::FencingTested)
+    }
+
+    pub fn is_urgent(self) -> bool {
+        matches!(self, Self::Down | Self::Fenced | Self::FencingFailed)
+    }
+}
+
 /// These settings are stored as JSON, so a new field needs only a default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -109,5 +148,19 @@ impl Receiver {
             Self::Command { command, .. } => command.first().map_or("", String::as_str),
         };
         path.rsplit('/').next().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_list_of_kinds_is_complete() {
+        let mut kind_count = 0;
+        for choice in schemars::schema_for!(NotificationKind).as_value()["oneOf"].as_array().unwrap() {
+            kind_count += choice["enum"].as_array().map_or(1, Vec::len);
+        }
+        assert_eq!(NotificationKind::ALL.len(), kind_count);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::expand::agent;
 use super::routes::{FieldPath, ListeningPort, RouteSettings};
-use super::{fields, own_template};
+use super::{fields, own_template, protocols};
 use crate::check::nodes::check_duration_not_zero;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
@@ -16,6 +16,7 @@ pub fn check_documents(tree: &DocumentTree, report: &mut FindingReport) {
     for (doc, raw) in tree.balancers() {
         check_name_is_free(tree, doc, report);
         fields::check(doc, raw, report);
+        protocols::check(doc, raw, report);
     }
     for (doc, resource) in tree.resources() {
         let Some(gate) = &resource.gate else { continue };

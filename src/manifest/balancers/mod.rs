@@ -8,6 +8,7 @@ mod fields;
 pub mod gates;
 mod own_template;
 mod params;
+mod protocols;
 mod routes;
 #[cfg(test)]
 mod tests;

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-const HTTP_PORT: u16 = 80;
+pub(super) const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 
 /// The keys and indexes that lead from `spec` to a value.

@@ -165,8 +165,8 @@ fn a_single_backend_can_be_updated() {
 
 #[test]
 fn rendered_manifests_mean_the_same() {
-    let files =
-        manifest_files(&backends(), &shop("nodes: [n1, n2], tls: { certificate: { file: /a }, key: { file: /b } }"));
+    let balancer = shop("nodes: [n1, n2], tls: { certificate: { file: /a }, key: { file: /b } }");
+    let files = manifest_files(&backends(), &balancer.replace("port: 80,", "port: 443,"));
     let documents = render_manifests(&files).documents;
     let text: String = documents.iter().map(|document| format!("---\n{}\n", document.value)).collect();
     let rendered = load_spec(&[SourceFile { path: "all.yaml".into(), bytes: text.into() }]);
@@ -254,6 +254,7 @@ fn each_mistake_gets_a_finding_at_its_field() {
         shop.yaml:5:95 HA0801 there is no template `missing.j2`
         shop.yaml:5:113 HA0309 `shop.pem` is not an absolute path
         shop.yaml:5:145 HA0309 `b` is not an absolute path
+        shop.yaml:5:39 HA0580 port 80 would serve TLS, but its clients speak plain HTTP
         shop.yaml:5:90 HA0205 `tls` has no certificate
         shop.yaml:5:18 HA0405 the address 192.0.2.80 is also that of `plain-address`
         shop.yaml:10:18 HA0405 the address 192.0.2.80 is also that of `shop-address`

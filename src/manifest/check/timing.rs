@@ -12,6 +12,9 @@ use crate::schema::raw::RawResource;
 use hafen_model::{FailurePolicy, OpName, OperationSettings, duration};
 use std::time::Duration;
 
+/// Pacemaker's default, which an import keeps. It means that the resource never leaves.
+const INFINITE_THRESHOLD: u32 = 1_000_000;
+
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     for (doc, resource) in tree.resources() {
         let settings = InheritedSettingsChain::for_resource(tree, topology, &doc.name, resource);
@@ -43,7 +46,10 @@ fn check_monitor_interval(
     let failure_timeout = settings.failure_timeout().unwrap_or(FailurePolicy::DEFAULT.timeout);
     // The time between the first and the last failure if every monitor fails.
     let time_to_threshold = interval.checked_mul(threshold.saturating_sub(1)).unwrap_or(Duration::MAX);
-    if threshold > 1 && !failure_timeout.is_zero() && time_to_threshold >= failure_timeout {
+    if (2..INFINITE_THRESHOLD).contains(&threshold)
+        && !failure_timeout.is_zero()
+        && time_to_threshold >= failure_timeout
+    {
         let interval_text = duration::format(interval);
         let timeout_text = duration::format(failure_timeout);
         let message = format!(

@@ -275,6 +275,8 @@ codes! {
         "A stateless service starts on another node while its previous copy may still run. Two copies of a service with a volume, a disk or a promoted role would destroy data, so such a service needs fencing."
     StatelessWithoutMajority = 579 Error "a stateless service in a cluster of two voters"
         "The addresses of a stateless service stay only while a majority of the voters renews the lease of their node. With two voters, the loss of either would remove them. A witness can be any small machine, because it runs no services."
+    UnusualProtocol = 580 Warning "a protocol that contradicts a well-known port"
+        "A Balancer speaks plain HTTP unless it has `tls` or `mode: Tcp`, and its connections to the backends are never encrypted. With the wrong protocol, all backends pass their check while every client fails. If the port is right for HTTP, write `mode: Http`."
 
     UnknownAgent = 601 Error "an agent that is not installed"
         "This agent is not installed on the machine that checked the manifests, but other agents of the same provider are. The name is probably misspelled."
@@ -300,7 +302,7 @@ codes! {
         "The agent's metadata recommends more time for this operation. An operation that times out is killed and counts as failed, and after a failed `stop` the node is fenced. If you have measured the time, suppress this finding."
 
     NotMigratable = 611 Warning "an agent or a node that does not support live migration"
-        "`migratable: true` needs the actions `migrate_to` (on the source node) and `migrate_from` (on the destination), but the agent's metadata does not list them. Every migration would fail and end in a stop and a start. Remove `migratable`; the resource then moves by a regular stop and start. A node with a watchdog in any of its fencing levels takes no part in live migrations either."
+        "`migratable: true` needs the actions `migrate_to` (on the source node) and `migrate_from` (on the destination), but the agent's metadata does not list them. Every migration would fail and end in a stop and a start. Remove `migratable`; the resource then moves by a regular stop and start. A node whose only fencing is a watchdog takes no part in live migrations either."
     NeedsPacemaker = 612 Error "an agent that works only with Pacemaker"
         "hafen answers the calls that agents make to `crm_attribute`, `attrd_updater`, `crm_mon` and similar tools. This agent needs more of Pacemaker or Corosync than that, and would fail or silently do nothing. The finding says what to use instead. Suppress it if your version of the agent works."
     ConflictingResources = 613 Error "two resources that can use one address, device or service at the same time"

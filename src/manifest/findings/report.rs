@@ -102,6 +102,19 @@ impl<'a> FindingReport<'a> {
     /// Adds a finding at a span of a file. The code determines the severity, except that some errors become warnings
     /// under [`Purpose::Plan`].
     pub fn add(&mut self, code: Code, file: usize, span: SourceSpan, message: impl Into<String>, help: Option<String>) {
+        self.add_with_severity(code, code.severity(), file, span, message.into(), help);
+    }
+
+    /// Like [`Self::add`], for a case of an error that a released version has accepted, and that is therefore a warning.
+    pub fn add_with_severity(
+        &mut self,
+        code: Code,
+        severity: Severity,
+        file: usize,
+        span: SourceSpan,
+        message: String,
+        help: Option<String>,
+    ) {
         let file = span.file_index_or(file);
         let mut waiver_reason = self.apply_matching_waiver(code, file, span);
         let mut help = help;
@@ -118,7 +131,7 @@ impl<'a> FindingReport<'a> {
         let file = self.files.get(file).map_or(String::new(), |file| file.path.clone());
         let diagnostic = Diagnostic {
             code: code.to_string(),
-            severity: match (self.purpose, code.severity()) {
+            severity: match (self.purpose, severity) {
                 (Purpose::Plan, Severity::Error) if !code.prevents_planning() => Severity::Warning,
                 (_, severity) => severity,
             },
@@ -127,7 +140,7 @@ impl<'a> FindingReport<'a> {
             column: span.column,
             end_line: span.end_line,
             end_column: span.end_column,
-            message: message.into(),
+            message,
             help,
         };
         match waiver_reason {
@@ -172,7 +185,10 @@ impl<'a> FindingReport<'a> {
         for SkippedFile { path, reason } in skipped {
             let code = match reason {
                 FileSkipReason::WrongName | FileSkipReason::NotRegularFile => Code::FileNotRead,
-                FileSkipReason::Symlink => Code::UnusableFile,
+                FileSkipReason::Symlink
+                | FileSkipReason::Submodule
+                | FileSkipReason::LfsPointer
+                | FileSkipReason::UnprintableName => Code::UnusableFile,
             };
             self.push(diagnostic_without_span(code, path, reason.to_string(), reason.help()));
         }

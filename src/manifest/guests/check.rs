@@ -13,7 +13,6 @@ use crate::schema::raw::{RawCluster, RawName, has_key};
 use crate::yaml::tree::SourceSpan;
 use hafen_model::spec::guest::backup::{INCOMPLETE_BACKUP_SUFFIX, is_backup_name};
 use hafen_model::spec::guest::{DiskLocation, GUEST_AGENT};
-use hafen_model::watchdog::WATCHDOG_AGENT;
 use hafen_model::{DiskId, Kind, Spec};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -89,7 +88,6 @@ pub fn check_spec(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) 
             owner_by_address.insert(address, format!("the resource `{name}`"));
         }
     }
-    check_hosts_allow_migration(tree, spec, report);
     for (doc, raw) in tree.guests() {
         for (index, card) in raw.networks.iter().flatten().enumerate() {
             // A VLAN is a network of its own, in which an address may be used again.
@@ -103,22 +101,6 @@ pub fn check_spec(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) 
                 report.add(Code::DuplicateGuestId, doc.file, span, message, Some(help));
             }
         }
-    }
-}
-
-/// `hafen new cluster` suggests a watchdog, and its user would otherwise first learn this from a drain.
-fn check_hosts_allow_migration(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
-    let is_watchdog = |name| spec.devices.get(name).is_some_and(|device| device.agent == WATCHDOG_AGENT);
-    let Some(host) = spec.resource_nodes().find(|node| spec.nodes[*node].fencing.iter().flatten().any(is_watchdog))
-    else {
-        return;
-    };
-    let is_migratable = |name: &str| spec.resources.get(name).is_some_and(|resource| resource.migratable);
-    if let Some((doc, _)) = tree.guests().find(|(doc, _)| is_migratable(&doc.name)) {
-        let message =
-            format!("`{host}` has a watchdog, so a move to or from it restarts guests such as `{}`", doc.name);
-        let help = "use a power switch instead of the watchdog, or write `migratable: false`".to_owned();
-        report.add(Code::NotMigratable, doc.file, doc.span(&["migratable"]), message, Some(help));
     }
 }
 

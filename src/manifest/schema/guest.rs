@@ -134,6 +134,7 @@ documents! {
         user: RawString,
         /// The public keys, each as one line of a file such as `id_ed25519.pub`.
         #[schemars(length(min = 1))]
+        #[schemars(extend("format" = "hafen-texts"))]
         ssh_keys: Vec<RawString>,
     }
 

@@ -6,6 +6,7 @@ pub mod formats;
 pub mod guest;
 pub mod json_schema;
 pub mod notify;
+mod proposals;
 pub mod raw;
 #[cfg(test)]
 mod reference;

@@ -11,6 +11,7 @@
 
 use super::formats::{FormatError, check_format, help_for_unquoted};
 use super::json_schema::ManifestSchemas;
+use super::proposals::{help_when_list_expected, help_when_map_expected, propose};
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::names::is_valid_name;
 use crate::yaml::scalar::{ResolvedScalar, Yaml11Meaning};
@@ -146,7 +147,7 @@ impl SchemaChecker<'_, '_> {
             return;
         }
         if let Some(allowed_values) = enum_values(schema) {
-            self.check_enum(&allowed_values, node, field);
+            self.check_enum(schema, &allowed_values, node, field);
         } else if let Some(alternatives) = schema.get("anyOf").and_then(Json::as_array) {
             self.check_any_of(alternatives, node, field);
         } else {
@@ -157,8 +158,8 @@ impl SchemaChecker<'_, '_> {
                     let expects_lists = schemas.type_of(items_schema) == Some("array");
                     if expects_lists && let Some(texts) = scalar_texts(items) {
                         let message = format!("`{field}` must be a list of lists, not a list of strings");
-                        let help = format!("write `[[{}]]`", texts.join(", "));
-                        return self.add_finding(Code::WrongType, node.short_span(), message, Some(help));
+                        let help = propose(schemas, schema, [format!("[[{}]]", texts.join(", "))]);
+                        return self.add_finding(Code::WrongType, node.short_span(), message, help);
                     }
                     for item in items {
                         self.check_node(items_schema, item, field);
@@ -171,11 +172,6 @@ impl SchemaChecker<'_, '_> {
                     let message = format!("`{field}` must be a string, not {}", describe_type(node));
                     let help = "write it as one string, in the form that the agent expects".to_owned();
                     self.add_finding(Code::NotAString, node.short_span(), message, Some(help));
-                }
-                (Some("object"), YamlValue::Scalar(scalar)) if schema.pointer("/properties/resource").is_some() => {
-                    let message = format!("`{field}` must be a map, not {}", describe_type(node));
-                    let help = format!("write `{{ resource: {} }}`", scalar.text);
-                    self.add_finding(Code::WrongType, node.short_span(), message, Some(help));
                 }
                 // The user wrote the secret itself instead of `{ file: PATH }`. That secret is now exposed in git, so
                 // the help says to create a new one.
@@ -190,7 +186,7 @@ impl SchemaChecker<'_, '_> {
                 // The schema names no single type. That is the case for the values of variables and patches, which
                 // `overlay` checks when it applies them.
                 (None, _) if schema.is_object() => {}
-                (expected, _) => self.report_wrong_type(expected.unwrap_or("nothing"), node, field),
+                _ => self.report_wrong_type(schema, node, field),
             }
         }
     }
@@ -245,10 +241,13 @@ impl SchemaChecker<'_, '_> {
         self.check_node(schema, node, field);
     }
 
-    fn report_wrong_type(&mut self, expected: &str, node: &YamlNode, field: &str) {
+    fn report_wrong_type(&mut self, schema: &Json, node: &YamlNode, field: &str) {
+        let schema = self.schemas.resolve_ref(schema);
+        let is_enum = enum_values(schema).is_some();
+        let expected = if is_enum { "string" } else { self.schemas.type_of(schema).unwrap_or("nothing") };
         let (expected, help) = match expected {
-            "object" => ("a map", help_when_map_expected(node)),
-            "array" => ("a list", help_when_list_expected(node)),
+            "object" => ("a map", help_when_map_expected(self.schemas, schema, node)),
+            "array" => ("a list", Some(help_when_list_expected(self.schemas, schema, node))),
             "integer" => ("a whole number", None),
             "boolean" => ("`true` or `false`", None),
             "string" => ("a string", None),
@@ -265,7 +264,7 @@ impl SchemaChecker<'_, '_> {
         let schemas = self.schemas;
         match branches.iter().find(|branch| has_type(node, schemas.type_of(branch))) {
             Some(branch) => self.check_node(branch, node, field),
-            None => self.report_wrong_type(schemas.type_of(&branches[0]).unwrap_or_default(), node, field),
+            None => self.report_wrong_type(&branches[0], node, field),
         }
     }
 
@@ -346,10 +345,10 @@ impl SchemaChecker<'_, '_> {
         self.add_finding(Code::Yaml11Ambiguity, span, message, Some(help));
     }
 
-    fn check_enum(&mut self, allowed_values: &[&str], node: &YamlNode, field: &str) {
+    fn check_enum(&mut self, schema: &Json, allowed_values: &[&str], node: &YamlNode, field: &str) {
         let text = match &node.value {
             YamlValue::Scalar(scalar) => scalar.text.as_str(),
-            YamlValue::List(_) | YamlValue::Map(_) => return self.report_wrong_type("string", node, field),
+            YamlValue::List(_) | YamlValue::Map(_) => return self.report_wrong_type(schema, node, field),
         };
         if allowed_values.contains(&text) {
             return;
@@ -513,39 +512,6 @@ fn describe_scalar(resolved_scalar: ResolvedScalar) -> &'static str {
         ResolvedScalar::Bool(_) => "a boolean",
         ResolvedScalar::Int(_) | ResolvedScalar::Float(_) => "a number",
         ResolvedScalar::Str => "a string",
-    }
-}
-
-/// The help text for a scalar where a map is expected. It applies to mistyped fields such as `a = b` or `a:b`, which
-/// YAML reads as one string.
-fn help_when_map_expected(node: &YamlNode) -> Option<String> {
-    match &node.value {
-        YamlValue::Scalar(scalar) if scalar.is_plain && scalar.text.contains([':', '=']) => {
-            Some("write `KEY: VALUE`, with a space after the `:`".to_owned())
-        }
-        YamlValue::Scalar(_) | YamlValue::List(_) | YamlValue::Map(_) => None,
-    }
-}
-
-/// The help text for a scalar where a list is expected.
-fn help_when_list_expected(node: &YamlNode) -> Option<String> {
-    match &node.value {
-        YamlValue::Scalar(scalar) if scalar.is_plain && scalar.text.starts_with('-') => {
-            Some("write a space after every `-`".to_owned())
-        }
-        YamlValue::Scalar(scalar) if scalar.text.contains(['\'', '"', '|', ';', '$', '>', '&']) => {
-            Some(format!("write a list; for a shell command that is `[sh, -c, {}]`", Json::from(scalar.text.trim())))
-        }
-        YamlValue::Scalar(scalar) => {
-            let mut items = Vec::new();
-            for item in scalar.text.split([' ', ',']).filter(|item| !item.is_empty()) {
-                // An option such as `-0` would be read as a number.
-                let is_numeric_option = item.starts_with('-') && item.parse::<f64>().is_ok();
-                items.push(if is_numeric_option { format!("\"{item}\"") } else { item.to_owned() });
-            }
-            Some(format!("write `[{}]`", items.join(", ")))
-        }
-        YamlValue::List(_) | YamlValue::Map(_) => None,
     }
 }
 

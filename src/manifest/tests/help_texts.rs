@@ -1,79 +1,113 @@
-//! Puts wrong values into every field of the examples, and applies the value that the help of the finding proposes.
+//! Puts wrong values into every field of the schemas, and applies the value that the help of the finding proposes.
 
-use super::{file, repository_path};
+use super::file;
 use crate::findings::FindingReport;
-use crate::yaml::tree::{SourceSpan, YamlNode, YamlValue};
-use crate::{Purpose, document, parse_files, yaml};
-use hafen_model::{Diagnostic, Severity};
+use crate::schema::json_schema::ManifestSchemas;
+use crate::schema::structure;
+use crate::{Purpose, yaml};
+use hafen_model::{Diagnostic, Kind, Severity};
+use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
-const WRONG_VALUES: [&str; 9] = ["2048", "1.5", "-1", "0755", "off", "true", "\"7\"", "2 GB", "10.0.0.1/24"];
+const SSH_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5 ann@pc";
+const WRONG_VALUES: [&str; 15] = [
+    "2048",
+    "1.5",
+    "-1",
+    "0755",
+    "off",
+    "true",
+    "\"7\"",
+    "2 GB",
+    "10.0.0.1/24",
+    "10.0.0.1:80",
+    "web",
+    "n1, n2",
+    "kill -0 1",
+    "[a, b]",
+    SSH_KEY,
+];
 
-/// One document for each field, with the span of the field's value in it.
-type DocumentsByField = BTreeMap<String, (String, SourceSpan)>;
-
-fn collect_fields(node: &YamlNode, path: &str, text: &str, fields: &mut DocumentsByField) {
-    match &node.value {
-        YamlValue::Scalar(_) if node.span.line == node.span.end_line => {
-            fields.entry(path.to_owned()).or_insert_with(|| (text.to_owned(), node.span));
+/// Collects the schema of each field, item and value of a map. Fields with the same schema count once.
+fn collect_fields<'a>(
+    schemas: &'a ManifestSchemas,
+    schema: &'a Json,
+    path: &str,
+    fields: &mut BTreeMap<String, (String, &'a Json)>,
+) {
+    let schema = schemas.resolve_ref(schema);
+    if !schema.is_object() || fields.contains_key(&schema.to_string()) {
+        return;
+    }
+    fields.insert(schema.to_string(), (path.to_owned(), schema));
+    let branches = schema["anyOf"].as_array().into_iter().flatten().map(|branch| schemas.resolve_ref(branch));
+    for branch in branches.chain([schema]) {
+        for (name, field) in branch["properties"].as_object().into_iter().flatten() {
+            collect_fields(schemas, field, &format!("{path}.{name}"), fields);
         }
-        YamlValue::Scalar(_) => {}
-        YamlValue::List(items) => items.iter().for_each(|item| collect_fields(item, path, text, fields)),
-        YamlValue::Map(entries) => {
-            for entry in entries {
-                collect_fields(&entry.value, &format!("{path}.{}", entry.key.text), text, fields);
-            }
-        }
+        collect_fields(schemas, &branch["items"], path, fields);
+        collect_fields(schemas, &branch["additionalProperties"], path, fields);
     }
 }
 
-fn schema_errors(text: &str) -> Vec<Diagnostic> {
-    let files = [&file("a.yaml", text)];
+fn first_error(schemas: &ManifestSchemas, schema: &Json, value: &str) -> Option<Diagnostic> {
+    let source = file("a.yaml", format!("field: {value}\n"));
+    let documents = yaml::parser::parse_ignoring_errors(&source);
+    assert!(!documents[0].has_errors, "`{value}` is not YAML");
+    let files = [&source];
     let mut report = FindingReport::new(Purpose::Run, &files);
-    document::read_documents(parse_files(&files, &mut report), &mut report);
-    report.finish().0.into_iter().filter(|finding| finding.severity == Severity::Error).collect()
+    structure::check(schemas, schema, 0, documents[0].root.get("field").unwrap(), &mut report);
+    report.finish().0.into_iter().find(|finding| finding.severity == Severity::Error)
 }
 
-fn with_value(text: &str, span: SourceSpan, value: &str) -> String {
-    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    lines[span.line as usize - 1].replace_range(span.column as usize - 1..span.end_column as usize - 1, value);
-    lines.join("\n")
-}
-
-/// The values in a help such as "write `1s` or `1ms`". Upper-case words stand for something else.
+/// The values in a help such as "write `1s` or `1ms`". None has a placeholder.
 fn proposed_values(help: &str) -> Vec<&str> {
     let prefixes = ["write `", "write only `", "write the unit: `", "did you mean `", "one of `"];
     let proposal = prefixes.iter().find_map(|prefix| help.strip_prefix(prefix));
     let proposal = proposal.or_else(|| Some(help.split_once("such as `")?.1.split_once('`')?.0));
-    proposal.into_iter().flat_map(|text| text.split('`').step_by(2)).filter(|value| !value.contains("NAME")).collect()
+    if ["NAME", "KEY", "…"].iter().any(|placeholder| help.contains(placeholder)) {
+        return Vec::new();
+    }
+    proposal.into_iter().flat_map(|text| text.split('`').step_by(2)).filter(|value| !value.is_empty()).collect()
 }
 
 #[test]
 fn each_proposed_value_is_valid_for_its_field() {
-    let examples = std::fs::read_to_string(repository_path("src/manifest/examples.txt")).unwrap();
-    let mut fields = DocumentsByField::new();
-    for example in examples.split("\n== ").filter_map(|section| Some(section.split_once(" right\n")?.1)) {
-        for text in example.split("---\n").filter(|text| text.is_ascii() && schema_errors(text).is_empty()) {
-            for document in yaml::parser::parse_ignoring_errors(&file("a.yaml", text)) {
-                if let (Some(kind), Some(spec)) = (document.root.str_at(&["kind"]), document.root.get("spec")) {
-                    collect_fields(spec, kind, text, &mut fields);
-                }
-            }
-        }
+    let schemas = ManifestSchemas::generate();
+    let mut fields = BTreeMap::new();
+    for kind in Kind::ALL {
+        collect_fields(&schemas, &schemas.for_kind(kind)["properties"]["spec"], kind.as_str(), &mut fields);
     }
     let mut applied_count = 0;
     let mut failures = Vec::new();
-    for (field, (text, span)) in &fields {
+    for (path, schema) in fields.values() {
         for wrong_value in WRONG_VALUES {
-            let help = schema_errors(&with_value(text, *span, wrong_value)).pop().and_then(|error| error.help);
-            for value in proposed_values(help.as_deref().unwrap_or_default()) {
+            let Some(error) = first_error(&schemas, schema, wrong_value) else { continue };
+            // The help for an item is tried with the schema of the items.
+            if error.column as usize > "field: ".len() + 1 {
+                continue;
+            }
+            for value in proposed_values(error.help.as_deref().unwrap_or_default()) {
                 applied_count += 1;
-                if let Some(error) = schema_errors(&with_value(text, *span, value)).first() {
-                    failures.push(format!("{field}: {wrong_value} -> {value}: {}", error.message));
+                if let Some(error) = first_error(&schemas, schema, value) {
+                    failures.push(format!("{path}: {wrong_value} -> {value}: {}", error.message));
                 }
             }
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     assert!(applied_count > 500, "{applied_count}");
+}
+
+#[test]
+fn a_proposal_keeps_the_meaning_of_the_value() {
+    let schemas = ManifestSchemas::generate();
+    let help = |definition: &str, field: &str, value: &str| {
+        first_error(&schemas, &schemas.definition(definition)["properties"][field], value).unwrap().help.unwrap()
+    };
+    assert_eq!(help("RawLogin", "sshKeys", SSH_KEY), format!("write `[\"{SSH_KEY}\"]`"));
+    assert_eq!(help("RawHealth", "command", "kill -0 1"), "write `[kill, \"-0\", \"1\"]`");
+    assert_eq!(help("RawNode", "fencing", "pdu"), "write `[[pdu]]`");
+    assert_eq!(help("RawBalancer", "backends", "[\"192.0.2.71:80\"]"), "write `{ address: 192.0.2.71, port: 80 }`");
+    assert_eq!(help("RawBalancer", "backends", "apis"), "write `{ resource: apis, port: … }`");
 }

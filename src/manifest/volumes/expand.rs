@@ -199,7 +199,8 @@ fn volume_document(entry: &VolumeEntry<'_>) -> Option<YamlDocument> {
         params["fstype"] = entry.file_system_type().into();
     }
     if let Some(options) = &raw.options {
-        params["options"] = options.as_str().into();
+        // `mount` would take a space for a part of the next option.
+        params["options"] = Vec::from_iter(options.split(',').map(str::trim)).join(",").into();
     }
     for (name, value) in [("owner", &raw.owner), ("group", &raw.group), ("mode", &raw.mode)] {
         if agent == VOLUME_AGENT

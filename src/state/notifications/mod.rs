@@ -9,7 +9,8 @@ mod outbox;
 #[cfg(test)]
 mod tests;
 
-pub use outbox::{Batch, DeliveryAttempt, Notification, NotificationKind, NotificationOutbox};
+pub use hafen_model::notify::NotificationKind;
+pub use outbox::{Batch, DeliveryAttempt, Notification, NotificationOutbox};
 
 use crate::apply::ApplyContext;
 use crate::{EventKind, Feature, OverrideKind, OverrideScope, Refusal, State};

@@ -6,6 +6,7 @@
 use crate::apply::truncate;
 use crate::clock::ClockCorrection;
 use hafen_model::NodeId;
+use hafen_model::notify::NotificationKind;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -43,33 +44,6 @@ pub struct Notification {
     /// The services that are down.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub services: BTreeSet<String>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-pub enum NotificationKind {
-    Healthy,
-    /// The cluster has problems, and they differ from those that were reported last.
-    Degraded,
-    /// A node has been off without leaving the cluster: it was fenced, confirmed off, or has rebooted.
-    Fenced,
-    FencingFailed,
-    QuorumLost,
-    QuorumRestored,
-    Test,
-    /// Like `Degraded`, but clients cannot use some services.
-    Down,
-    /// `hafen fence test` has switched a node off.
-    FencingTested,
-}
-
-impl NotificationKind {
-    pub fn is_about_fencing(self) -> bool {
-        matches!(self, Self::Fenced | Self::FencingFailed | Self::FencingTested)
-    }
-
-    pub fn is_urgent(self) -> bool {
-        matches!(self, Self::Down | Self::Fenced | Self::FencingFailed)
-    }
 }
 
 /// The content of one message.

@@ -1,6 +1,6 @@
 //! Checks `notify` and `deadMansSwitch` of the Cluster. Only `hafen notify test` shows whether a receiver works.
 
-use super::url::check_url;
+use super::url::{check_url, is_valid_url};
 use super::webhook_request::check_request;
 use crate::check::nodes::check_duration_not_zero;
 use crate::check::plaintext_secrets::is_chat_webhook;
@@ -72,6 +72,11 @@ fn check_dead_mans_switch(doc: &ManifestDoc, raw: &RawDeadMansSwitch, report: &m
 
 fn check_webhook_url(doc: &ManifestDoc, path: &[&str], url: Option<&str>, report: &mut FindingReport) {
     let Some(url) = url else { return };
+    if url.contains("{{") {
+        let code = if is_valid_url(url) { Code::UnusableValue } else { Code::BadUrl };
+        let help = "put the whole URL in a file on every node, and name that file in `urlFile`".to_owned();
+        return report.add(code, doc.file, doc.span(path), "`url` is not a template", Some(help));
+    }
     check_url(doc, path, url, report);
     let message = if has_url_password(url) {
         "`url` contains a password; do not store passwords in manifests"

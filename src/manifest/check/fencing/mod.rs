@@ -197,20 +197,27 @@ fn check_nodes_without_fencing(tree: &DocumentTree, topology: &ResourceTopology,
                 resource.name,
                 nodes.len()
             );
-            let help = if voter_count == 2 {
-                format!("list its fencing devices, as in `fencing: [[pdu]]`; {OPTIONS_FOR_TWO_NODES}")
-            } else {
-                let service =
-                    crate::service_of_address(&resource.name).filter(|name| tree.find(Kind::Resource, name).is_some());
-                format!(
-                    "list its fencing devices, as in `fencing: [[pdu]]`; or write `stateless: true` in `{}` if a second \
-                     copy of it destroys nothing",
-                    service.unwrap_or(&resource.name)
-                )
-            };
+            let mut help = "list its fencing devices, as in `fencing: [[pdu]]`".to_owned();
+            if voter_count == 2 {
+                help += &format!("; {OPTIONS_FOR_TWO_NODES}");
+            } else if let Some(service) = service_that_may_be_stateless(tree, topology, &resource.name) {
+                help += &format!("; or write `stateless: true` in `{service}` if a second copy of it destroys nothing");
+            }
             report.add(Code::NoFencing, doc.file, doc.name_span(), message, Some(help));
         }
     }
+}
+
+/// The document in which `stateless` would make this resource fail over without fencing, if it is allowed there.
+fn service_that_may_be_stateless<'a>(
+    tree: &DocumentTree,
+    topology: &ResourceTopology,
+    resource: &'a str,
+) -> Option<&'a str> {
+    let owner = crate::service_of_address(resource).filter(|name| tree.find(Kind::Resource, name).is_some());
+    let service = owner.unwrap_or(resource);
+    let (_, raw) = tree.resources().find(|(doc, _)| doc.name == service)?;
+    stateless::why_it_has_data(tree, topology, service, raw).is_none().then_some(service)
 }
 
 /// Checks the two conditions for fencing by watchdog: a node must stop all its resources when it loses quorum, and the
@@ -224,6 +231,7 @@ fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
     };
     let voter_count = tree.nodes().filter(|(_, node)| node.role().votes()).count();
     check_watchdog_lease_timing(tree, watchdog_node, report);
+    check_migrations_beside_watchdogs(tree, topology, &watchdog_devices, report);
     // `check::pair` has the rule for pairs.
     let is_pair = tree.cluster().is_some_and(|cluster| cluster.pair.is_some());
     if voter_count < MIN_WATCHDOG_VOTERS && !is_pair {
@@ -261,6 +269,35 @@ fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
             );
             let help = "write `quorumLoss: Stop`".to_owned();
             report.add(Code::QuorumLossConflictsWithWatchdog, doc.file, doc.span(&["quorumLoss"]), message, Some(help));
+        }
+    }
+}
+
+/// Its owner would otherwise first learn from a drain that a resource does not move live. One finding is enough for that.
+fn check_migrations_beside_watchdogs(
+    tree: &DocumentTree,
+    topology: &ResourceTopology,
+    watchdogs: &BTreeSet<&str>,
+    report: &mut FindingReport,
+) {
+    let eligibility = NodeEligibility::from_tree(tree);
+    // The address of a Balancer is migratable without asking for it.
+    for (doc, resource) in tree.resources().filter(|(_, raw)| raw.gate.is_none()) {
+        let settings = InheritedSettingsChain::for_resource(tree, topology, &doc.name, resource);
+        if settings.first_configured_value(|inherited| inherited.migratable) != Some(true) {
+            continue;
+        }
+        for index in eligibility.eligible_nodes(topology, &doc.name) {
+            let (node_doc, node) = eligibility.nodes[index];
+            let mut devices = node.fencing.iter().flatten().flatten();
+            if node_uses_any_device(node, watchdogs) && devices.all(|name| watchdogs.contains(name.0.as_str())) {
+                let message = format!(
+                    "`{}` has only a watchdog, so a move to or from it restarts `{}` instead of migrating it live",
+                    node_doc.name, doc.name
+                );
+                let help = "give the node a power switch as its first level, or write `migratable: false`".to_owned();
+                return report.add(Code::NotMigratable, doc.file, doc.span(&["migratable"]), message, Some(help));
+            }
         }
     }
 }

@@ -82,21 +82,29 @@ fn check_data(
     raw: &RawResource,
     report: &mut FindingReport,
 ) {
-    let reason = if let Some(reason) = own_data(raw) {
-        reason
-    } else if topology.enclosing_clone(&doc.name).is_some_and(|(_, clone)| clone.promotable.is_some()) {
-        "its Clone is promotable".to_owned()
-    } else if let Some(member) = earlier_member_with_data(tree, &doc.name) {
-        format!("it runs on the data of `{member}` in its Group")
-    } else {
-        return;
-    };
+    let Some(reason) = why_it_has_data(tree, topology, &doc.name, raw) else { return };
     let message = format!("`{}` cannot be stateless, because {reason}", doc.name);
     let help = "remove `stateless`, and give its nodes fencing devices".to_owned();
     report.add(Code::StatelessWithData, doc.file, doc.span(&["stateless"]), message, Some(help));
 }
 
-/// Why a resource has data, as the end of a sentence.
+/// Why a resource cannot be stateless, as the end of a sentence.
+pub(super) fn why_it_has_data(
+    tree: &DocumentTree,
+    topology: &ResourceTopology,
+    name: &str,
+    raw: &RawResource,
+) -> Option<String> {
+    if let Some(reason) = own_data(raw) {
+        return Some(reason);
+    }
+    if topology.enclosing_clone(name).is_some_and(|(_, clone)| clone.promotable.is_some()) {
+        return Some("its Clone is promotable".to_owned());
+    }
+    let member = earlier_member_with_data(tree, name)?;
+    Some(format!("it runs on the data of `{member}` in its Group"))
+}
+
 fn own_data(raw: &RawResource) -> Option<String> {
     let agent: AgentRef = raw.agent.parse().ok()?;
     if raw.volumes.as_ref().is_some_and(|volumes| !volumes.is_empty()) {

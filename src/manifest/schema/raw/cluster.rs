@@ -195,8 +195,10 @@ documents! {
     /// The accepted signers, by their public keys.
     struct RawSigners {
         /// Lines of an `allowed_signers` file, see ssh-keygen(1): `ada@example.org ssh-ed25519 AAAA…`.
+        #[schemars(extend("format" = "hafen-texts"))]
         ssh: Option<Vec<String>>,
         /// OpenPGP public keys, as `gpg --armor --export` prints them.
+        #[schemars(extend("format" = "hafen-texts"))]
         gpg: Option<Vec<String>>,
         /// Files of the repository that contain such lines or keys. Paths are relative to the root of the repository.
         files: Option<Vec<String>>,

@@ -34,7 +34,7 @@ inheritable! {
         params: Option<BTreeMap<String, RawString>>,
         /// Secret parameters of the agent. They are stored encrypted or outside the manifests.
         secrets: Option<BTreeMap<String, RawSecret>>,
-        /// A floating IP address such as `192.0.2.10/24`, or a list of those or of `{ ip: …, interface: … }`. Each
+        /// A floating IP address such as `192.0.2.10/24` or `{ ip: …, interface: … }`, or a list of those. Each
         /// comes up before the service starts, or follows a clone's primary.
         address: Option<RawServiceAddresses>,
         /// A second copy of this service destroys nothing, so it fails over without fencing; default false. It needs
@@ -298,6 +298,7 @@ pub enum PassesOn {
 #[serde(untagged)]
 pub enum RawServiceAddresses {
     One(String),
+    OnInterface(RawInterfaceAddress),
     List(Vec<RawServiceAddress>),
 }
 
@@ -331,7 +332,9 @@ impl RawResource {
     pub fn ip_addresses(&self) -> Vec<IpAddr> {
         let addresses = match &self.address {
             None => Vec::new(),
-            Some(RawServiceAddresses::One(ip)) => vec![ip],
+            Some(RawServiceAddresses::One(ip) | RawServiceAddresses::OnInterface(RawInterfaceAddress { ip, .. })) => {
+                vec![ip]
+            }
             Some(RawServiceAddresses::List(items)) => items.iter().map(RawServiceAddress::ip).collect(),
         };
         addresses.into_iter().filter_map(|text| Some(parse_cidr(text)?.0)).collect()

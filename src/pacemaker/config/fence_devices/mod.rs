@@ -210,7 +210,8 @@ fn report_unsupported_params(params: &FencerParams<'_, '_>, omissions: &mut Omis
 fn report_unknown_hosts(params: &FencerParams<'_, '_>, nodes: &[&str], omissions: &mut OmissionCollector) {
     for (name, separators) in [("host_list", HOST_LIST_SEPARATORS), ("host_map", HOST_MAP_SEPARATORS)] {
         let Some(pair) = params.pair(name) else { continue };
-        let hosts = pair.value.split(separators).filter_map(|entry| entry.split([':', '=']).next());
+        let entries = split_entries(pair.value, separators);
+        let hosts = entries.iter().filter_map(|entry| entry.split([':', '=']).next());
         let unknown_hosts: Vec<&str> =
             hosts.filter(|host| !host.is_empty() && find_node(host, nodes).is_none()).collect();
         if !unknown_hosts.is_empty() {
@@ -244,7 +245,7 @@ fn find_fenceable_nodes(
 /// Reads one value per node, such as `n1:7;n2:8,9`. `=` and spaces are allowed as separators too.
 fn parse_per_node_values(text: &str, nodes: &[&str]) -> BTreeMap<NodeId, String> {
     let mut values = BTreeMap::new();
-    for entry in text.split(HOST_MAP_SEPARATORS) {
+    for entry in split_entries(text, HOST_MAP_SEPARATORS) {
         if let Some((name, value)) = entry.split_once([':', '='])
             && let Some(node) = find_node(name, nodes)
         {
@@ -252,6 +253,24 @@ fn parse_per_node_values(text: &str, nodes: &[&str]) -> BTreeMap<NodeId, String>
         }
     }
     values
+}
+
+/// A backslash makes the next character a part of its entry, as in `n1:db\ prod`.
+fn split_entries(text: &str, separators: &[char]) -> Vec<String> {
+    let mut entries = Vec::new();
+    let mut entry = String::new();
+    let mut characters = text.chars();
+    while let Some(character) = characters.next() {
+        if character == '\\' {
+            entry.extend(characters.next());
+        } else if separators.contains(&character) {
+            entries.push(std::mem::take(&mut entry));
+        } else {
+            entry.push(character);
+        }
+    }
+    entries.push(entry);
+    entries
 }
 
 /// Finds a node by its name. Case is ignored, as in Pacemaker's fencer.

@@ -128,3 +128,9 @@ fn timings_are_imported_and_other_params_are_reported() {
     assert_eq!(imported.omissions.len(), params.len(), "{:?}", imported.omissions);
     assert!(imported.spec.devices["a"].params.is_empty(), "no agent knows them");
 }
+
+#[test]
+fn a_backslash_protects_a_separator_in_a_host_map() {
+    let plugs = super::parse_per_node_values(r"n1:db\ prod;n2=a\;b n3:lab\\vm", &["n1", "n2", "n3"]);
+    assert_eq!(Vec::from_iter(plugs.values()), ["db prod", "a;b", r"lab\vm"]);
+}
