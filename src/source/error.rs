@@ -158,10 +158,10 @@ impl FileProblem {
     /// Advice for the user on how to fix the problem.
     pub fn help(&self) -> &'static str {
         match self.kind {
-            FileProblemKind::Submodule => "commit the manifests themselves, for example with `git subtree add`",
-            FileProblemKind::LfsPointer => "remove the pattern from .gitattributes and run `git add --renormalize .`",
+            FileProblemKind::Submodule => FileSkipReason::Submodule.help(),
+            FileProblemKind::LfsPointer => FileSkipReason::LfsPointer.help(),
             FileProblemKind::Symlink => FileSkipReason::Symlink.help(),
-            FileProblemKind::BadName => "rename the file",
+            FileProblemKind::BadName => FileSkipReason::UnprintableName.help(),
             FileProblemKind::TooLarge { .. } => "split the file; any number of documents and files is fine",
         }
     }
@@ -185,10 +185,10 @@ impl FileProblem {
 impl fmt::Display for FileProblemKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Submodule => f.write_str("submodules are not supported"),
-            Self::LfsPointer => f.write_str("the file is a Git LFS pointer, not a manifest"),
+            Self::Submodule => FileSkipReason::Submodule.fmt(f),
+            Self::LfsPointer => FileSkipReason::LfsPointer.fmt(f),
             Self::Symlink => FileSkipReason::Symlink.fmt(f),
-            Self::BadName => f.write_str("the name is not UTF-8 or contains control characters"),
+            Self::BadName => FileSkipReason::UnprintableName.fmt(f),
             Self::TooLarge { bytes, limit } => write!(f, "the file has {bytes} bytes, the limit is {limit}"),
         }
     }

@@ -50,7 +50,7 @@ pub use read::{CommitInfo, ManifestReadLimits};
 pub use repo::Repo;
 pub use signatures::{RevisionSignatureRules, SignaturePolicy, SignatureStatus, Signer};
 pub use watch::{LocalRepoWatcher, watch_local_repo};
-pub use working_tree::{PathInWorkingTree, is_ignored};
+pub use working_tree::{PathInWorkingTree, is_content_elsewhere, is_ignored, paths_with_content_elsewhere};
 
 #[cfg(test)]
 mod tests;

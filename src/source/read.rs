@@ -16,7 +16,7 @@ use hafen_model::git::files::{
 use std::collections::BTreeSet;
 
 /// The first bytes of a Git LFS pointer (git-lfs, docs/spec.md).
-const LFS_POINTER: &[u8] = b"version https://git-lfs.github.com/spec/";
+pub(crate) const LFS_POINTER: &[u8] = b"version https://git-lfs.github.com/spec/";
 /// `st_mode` of a symbolic link in a tree.
 const SYMLINK_MODE: i32 = 0o120_000;
 /// How many problems of one revision are reported.
@@ -230,11 +230,6 @@ fn sanitize_commit_field(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).chars().filter(|c| !c.is_control()).take(MAX_SUBJECT_CHARS).collect()
 }
 
-/// Whether a character of a path cannot be shown. U+FFFD counts too: it means that a name in the path is not UTF-8.
-fn is_unprintable(character: char) -> bool {
-    character.is_control() || character == char::REPLACEMENT_CHARACTER
-}
-
 struct ManifestTreeReader<'a> {
     repo: &'a Repo,
     git: &'a Repository,
@@ -295,7 +290,7 @@ impl ManifestTreeReader<'_> {
                         self.add_problem(path, FileProblemKind::Symlink);
                     }
                 }
-                Some(ObjectType::Blob) if is_manifest && path.contains(is_unprintable) => {
+                Some(ObjectType::Blob) if is_manifest && path.contains(files::is_unprintable) => {
                     self.add_problem(path, FileProblemKind::BadName);
                 }
                 Some(ObjectType::Blob) if is_manifest => self.read_file(entry.id(), path)?,
@@ -303,7 +298,7 @@ impl ManifestTreeReader<'_> {
                     if files::classify_file(name, |max_bytes| self.first_bytes(entry.id(), max_bytes))?
                         == FileKind::MisnamedManifest
                     {
-                        let path = path.replace(is_unprintable, "\u{FFFD}");
+                        let path = path.replace(files::is_unprintable, "\u{FFFD}");
                         self.skipped_files.push(SkippedFile { path, reason: FileSkipReason::WrongName });
                     }
                 }

@@ -3,10 +3,20 @@
 //! This module finds the [`Repo`] that contains a path, and resolves the name of a revision to a commit. It changes
 //! nothing, and does not use the network.
 
+use crate::read::LFS_POINTER;
 use crate::unreadable::UnreadableRepoCause;
 use crate::{Repo, SourceError};
 use hafen_model::Revision;
-use std::path::Path;
+use hafen_model::git::files::{self, FileSkipReason};
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// The mode of a submodule in the index.
+const SUBMODULE_MODE: u32 = 0o160_000;
+/// The limit of the specification of Git LFS.
+const MAX_LFS_POINTER_BYTES: usize = 1024;
 
 /// A directory or a file inside a working tree.
 #[derive(Debug, Clone)]
@@ -31,6 +41,45 @@ impl PathInWorkingTree {
         let path = relative_path.map(|path| path.to_string_lossy().into_owned()).unwrap_or_default();
         Ok(Self { repo: Repo::open(git.path())?, path })
     }
+}
+
+/// The files below a directory of a working tree whose content a commit would not have, by their paths from that
+/// directory. Empty outside of a readable repository.
+pub fn paths_with_content_elsewhere(dir: &Path) -> BTreeMap<PathBuf, FileSkipReason> {
+    find_content_elsewhere(dir).unwrap_or_default()
+}
+
+fn find_content_elsewhere(dir: &Path) -> Option<BTreeMap<PathBuf, FileSkipReason>> {
+    let dir = std::fs::canonicalize(dir).ok()?;
+    let git = git2::Repository::discover(&dir).ok()?;
+    let prefix = dir.strip_prefix(std::fs::canonicalize(git.workdir()?).ok()?).ok()?;
+    let mut paths = BTreeMap::new();
+    for entry in git.index().ok()?.iter() {
+        let Ok(path) = Path::new(OsStr::from_bytes(&entry.path)).strip_prefix(prefix) else { continue };
+        if entry.mode == SUBMODULE_MODE {
+            paths.insert(path.to_owned(), FileSkipReason::Submodule);
+        } else if files::is_manifest(&entry.path) && is_lfs_pointer(&git, entry.id) {
+            paths.insert(path.to_owned(), FileSkipReason::LfsPointer);
+        }
+    }
+    Some(paths)
+}
+
+/// Whether a file of the working tree at `root` is in a submodule or in Git LFS.
+pub fn is_content_elsewhere(root: &Path, file: &Path) -> bool {
+    let (Ok(git), Ok(relative_path)) = (git2::Repository::open(root), file.strip_prefix(root)) else { return false };
+    let Ok(index) = git.index() else { return false };
+    for path in relative_path.ancestors().filter(|path| !path.as_os_str().is_empty()) {
+        if let Some(entry) = index.get_path(path, 0) {
+            return entry.mode == SUBMODULE_MODE || is_lfs_pointer(&git, entry.id);
+        }
+    }
+    false
+}
+
+fn is_lfs_pointer(git: &git2::Repository, id: git2::Oid) -> bool {
+    let is_small = git.odb().and_then(|odb| odb.read_header(id)).is_ok_and(|(size, _)| size <= MAX_LFS_POINTER_BYTES);
+    is_small && git.find_blob(id).is_ok_and(|blob| blob.content().starts_with(LFS_POINTER))
 }
 
 /// Whether git ignores this path, so that it would be missing from a push. False outside of a repository.

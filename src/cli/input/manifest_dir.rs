@@ -6,7 +6,7 @@
 //! begin with `../`.
 //!
 //! A push and this module select the same files, apply the same limits (`model::git::files`), and refuse the same
-//! symbolic links. Files that git ignores are not reported as skipped, because a push does not contain them.
+//! links, submodules and names. Files that git ignores are not reported as skipped, because a push does not contain them.
 //!
 //! Symbolic links below the path are not followed, because a push does not contain the files that they point to. Files
 //! and directories whose names begin with a dot are skipped. Reading fails on an I/O error or if a limit is exceeded.
@@ -20,7 +20,8 @@ use hafen_model::git::files::{
     self, FileKind, FileSkipReason, IGNORE_FILE, MAX_DEPTH, MAX_FILES, MAX_SNIFFED_FILES, MAX_TOTAL_BYTES,
     MAX_TREE_ENTRIES, SNIFF_BYTES, SkippedFile,
 };
-use hafen_source::{IgnoreRules, is_ignored};
+use hafen_source::{IgnoreRules, is_content_elsewhere, is_ignored, paths_with_content_elsewhere};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
@@ -36,7 +37,7 @@ pub fn scan_manifest_tree(path: &Path) -> io::Result<SourceTree> {
         reader.read_overlay_base(root, repository.as_deref(), dir)
     })?;
     let mut files = manifest::add_template_files(files, |name| read_template(root, repository.as_deref(), name))?;
-    if repository.is_some() && !crate::remote::cluster_remotes(root).is_empty() {
+    if repository.is_some() {
         drop_ignored_files(root, &mut files);
     }
     // The base of an overlay may be a directory that was already read, so remove duplicates.
@@ -64,7 +65,7 @@ pub fn is_not_found(error: &io::Error) -> bool {
 }
 
 /// Reads a template file. Returns `None` if a push would not contain the file, because it is missing, behind a symbolic
-/// link or outside the repository.
+/// link, in a submodule or Git LFS, or outside the repository.
 fn read_template(root: &Path, repository: Option<&Path>, name: &str) -> io::Result<Option<Vec<u8>>> {
     let path = normalize_path(&std::fs::canonicalize(root)?.join(name));
     let is_regular_file = std::fs::canonicalize(&path).is_ok_and(|real_path| real_path == path) && path.is_file();
@@ -72,7 +73,9 @@ fn read_template(root: &Path, repository: Option<&Path>, name: &str) -> io::Resu
         return Ok(None);
     }
     if let Some(repository) = repository
-        && (!path.starts_with(repository) || path.starts_with(repository.join(".git")))
+        && (!path.starts_with(repository)
+            || path.starts_with(repository.join(".git"))
+            || is_content_elsewhere(repository, &path))
     {
         return Ok(None);
     }
@@ -169,6 +172,8 @@ struct ManifestDirReader {
     /// The manifests that the current call of `read` has found.
     files: Vec<SourceFile>,
     skipped: Vec<SkippedFile>,
+    /// The submodules and the pointers of Git LFS below the path of the current call of `read`.
+    content_elsewhere: BTreeMap<PathBuf, FileSkipReason>,
     file_count: usize,
     entry_count: usize,
     /// How many files without a manifest's name were inspected to see whether their content looks like a manifest.
@@ -181,6 +186,8 @@ impl ManifestDirReader {
     fn read(&mut self, path: &Path, prefix: &str) -> io::Result<Vec<SourceFile>> {
         let metadata = std::fs::metadata(path).map_err(|error| read_error(path, error))?;
         if metadata.is_dir() {
+            let entries = paths_with_content_elsewhere(path).into_iter();
+            self.content_elsewhere = entries.map(|(name, reason)| (path.join(name), reason)).collect();
             self.read_dir(path, prefix, 0, ignore_rules_above(path)?)?;
         } else {
             let name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy();
@@ -227,7 +234,9 @@ impl ManifestDirReader {
                 continue;
             }
             let relative_path = format!("{prefix}{name}");
-            if kind.is_dir() {
+            if let Some(&reason) = self.content_elsewhere.get(&path) {
+                self.record_skipped_file(&path, relative_path, reason);
+            } else if kind.is_dir() {
                 self.read_dir(&path, &format!("{relative_path}/"), depth + 1, rules.for_subdirectory(&name))?;
             } else if kind.is_symlink() {
                 if push_refuses_symlink(&path, &name) {
@@ -241,6 +250,10 @@ impl ManifestDirReader {
                 let Ok(kind) =
                     files::classify_file(name.as_bytes(), |max_bytes| self.read_first_bytes(&path, max_bytes));
                 match kind {
+                    FileKind::Manifest if relative_path.contains(files::is_unprintable) => {
+                        let name = relative_path.replace(files::is_unprintable, "\u{FFFD}");
+                        self.record_skipped_file(&path, name, FileSkipReason::UnprintableName);
+                    }
                     FileKind::Manifest => self.read_file(&path, relative_path)?,
                     FileKind::MisnamedManifest => {
                         self.record_skipped_file(&path, relative_path, FileSkipReason::WrongName)
@@ -383,6 +396,52 @@ mod tests {
             assert_eq!(names(commit.files), ["b.ci.yml", "site.yml"]);
             assert_eq!(names(read_tree(&root.join(subdir)).unwrap()), ["b.ci.yml", "site.yml"]);
         }
+    }
+
+    #[test]
+    fn the_working_tree_is_refused_for_what_refuses_its_commit() {
+        let pointer = "version https://git-lfs.github.com/spec/v1\n";
+        let add_submodule = "update-index --add --cacheinfo 160000,1111111111111111111111111111111111111111,m/common";
+        for (name, text, command, reason) in [
+            ("m/common/web.yaml", WEB_MANIFEST, add_submodule, FileSkipReason::Submodule),
+            ("m/web.yaml", pointer, "add .", FileSkipReason::LfsPointer),
+            ("m/we\tb.yaml", WEB_MANIFEST, "add .", FileSkipReason::UnprintableName),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let root = dir.path();
+            fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();
+            fs::write(root.join(name), text).unwrap();
+            for command in ["init", command, "-c user.name=a -c user.email=a@example.org commit -m first"] {
+                crate::input::git_remote::run_git(root, &Vec::from_iter(command.split(' '))).unwrap();
+            }
+            // Git LFS puts the content into the working tree.
+            fs::write(root.join(name), WEB_MANIFEST).unwrap();
+            let repo = hafen_source::PathInWorkingTree::discover(root).unwrap().repo;
+            let refusal = hafen_daemon::read_manifests(&repo, &repo.resolve("HEAD").unwrap(), "m").err().unwrap();
+            assert!(refusal.to_string().contains(&reason.to_string()), "{refusal}");
+            let error = read_tree(&root.join("m")).unwrap_err();
+            assert!(error.to_string().contains(&reason.to_string()), "{error}");
+        }
+    }
+
+    #[test]
+    fn files_that_a_commit_would_lack_are_not_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
+        fs::create_dir(root.join("common")).unwrap();
+        for name in ["web.yaml", "web.local.yaml", "common/a.j2", "c.j2"] {
+            fs::write(root.join(name), WEB_MANIFEST).unwrap();
+        }
+        fs::write(root.join(".gitignore"), "*.local.yaml").unwrap();
+        fs::write(root.join("b.j2"), "version https://git-lfs.github.com/spec/v1\n").unwrap();
+        let add_submodule = "update-index --add --cacheinfo 160000,1111111111111111111111111111111111111111,common";
+        for command in ["init", "add b.j2 c.j2", add_submodule] {
+            crate::input::git_remote::run_git(&root, &Vec::from_iter(command.split(' '))).unwrap();
+        }
+        let files = scan_manifest_tree(&root).unwrap().files;
+        assert_eq!(Vec::from_iter(files.iter().map(|file| file.path.as_str())), ["web.yaml"]);
+        let is_read = |name| read_template(&root, Some(&root), name).unwrap().is_some();
+        assert_eq!(["common/a.j2", "b.j2", "c.j2"].map(is_read), [false, false, true]);
     }
 
     #[test]

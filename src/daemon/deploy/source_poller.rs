@@ -17,7 +17,7 @@ use hafen_api::types::{PushRequest, RefusedCommitView};
 use hafen_api::{Access, Caller};
 use hafen_model::text::output::Message;
 use hafen_model::text::redact::redact;
-use hafen_model::{ChangeWindow, CommitState, GitSource, Revision};
+use hafen_model::{CommitState, GitSource, Revision};
 use hafen_net::RequestRetryPolicy;
 use hafen_source::{LocalRepoWatcher, watch_local_repo};
 use hafen_state::port::Log;
@@ -100,7 +100,7 @@ impl GitSourcePoller {
         refusal: &PushRefusal,
         status_message: &str,
     ) -> Option<CommitState> {
-        if accepts_changes_now(state) && !refusal.is_transient() {
+        if !refusal.is_transient() {
             let tip = state.git_tip().cloned();
             self.rejected_commit =
                 Some(RejectedRevision { revision: revision.clone(), tip, status_message: status_message.to_owned() });
@@ -171,14 +171,6 @@ pub(crate) async fn poll_git_source_forever(daemon: Arc<Daemon>) {
 /// The `source` settings of the target, if they have a URL to fetch from.
 fn remote_git_source(state: &State) -> Option<GitSource> {
     state.spec()?.cluster.source.clone().filter(|source| source.url.is_some())
-}
-
-/// Whether the cluster accepts commits now: no operator has suspended changes, and a change window is open.
-fn accepts_changes_now(state: &State) -> bool {
-    let now = jiff::Timestamp::now();
-    let is_window_open =
-        state.spec().is_none_or(|spec| ChangeWindow::check_any_open(&spec.cluster.change_windows, now).is_ok());
-    is_window_open && state.deploy_suspension_reason().is_none()
 }
 
 /// Fetches the remote branch. If it has a new commit, tries to make that commit the target.

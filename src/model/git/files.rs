@@ -125,6 +125,16 @@ pub enum FileSkipReason {
     NotRegularFile,
     /// A symbolic link that has the name of a manifest, points to a directory, or points out of the repository.
     Symlink,
+    Submodule,
+    /// git stores only a pointer to this manifest.
+    LfsPointer,
+    /// A manifest whose path is not UTF-8, or has a control character.
+    UnprintableName,
+}
+
+/// Whether a character keeps a path from being shown. A byte that is not UTF-8 has become the replacement character.
+pub fn is_unprintable(character: char) -> bool {
+    character.is_control() || character == char::REPLACEMENT_CHARACTER
 }
 
 impl FileSkipReason {
@@ -136,6 +146,9 @@ impl FileSkipReason {
             }
             Self::NotRegularFile => "put the manifests in a regular file",
             Self::Symlink => "commit a copy of the file or directory instead of the link",
+            Self::Submodule => "commit the manifests themselves, for example with `git subtree add`",
+            Self::LfsPointer => "remove the pattern from .gitattributes and run `git add --renormalize .`",
+            Self::UnprintableName => "rename the file",
         }
     }
 }
@@ -148,6 +161,9 @@ impl fmt::Display for FileSkipReason {
                 "this path is named like a manifest, but is ignored because it is not a regular file"
             }
             Self::Symlink => "symbolic links are not followed",
+            Self::Submodule => "submodules are not supported",
+            Self::LfsPointer => "the file is a Git LFS pointer, not a manifest",
+            Self::UnprintableName => "the name is not UTF-8 or contains control characters",
         })
     }
 }

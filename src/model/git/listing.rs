@@ -36,6 +36,11 @@ pub struct ListedField {
     pub origin: Origin,
 }
 
+/// This `key` only says which value of a SOPS file is meant.
+fn is_sops_key(path: &str) -> bool {
+    path.ends_with(".sops.key")
+}
+
 impl ManifestListing {
     /// The same listing without secret values.
     pub fn redacted(&self) -> Self {
@@ -44,6 +49,9 @@ impl ManifestListing {
         let objects =
             redacted_listing.objects.values_mut().flat_map(|documents_by_name| documents_by_name.values_mut());
         for (path, field) in objects.flat_map(|document| &mut document.fields) {
+            if is_sops_key(path) {
+                continue;
+            }
             field.value = redactor.redact_field(&field.name, &field.value);
             // Whoever knows the URL of a webhook can use it, and any part of the URL may be the secret.
             if path.starts_with("notify[") || path.starts_with("deadMansSwitch.") {
@@ -57,10 +65,10 @@ impl ManifestListing {
         redacted_listing
     }
 
-    /// The name and the value of every field.
+    /// The name and the value of every field that may be secret.
     pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
-        let fields = self.documents().flat_map(|(_, _, document)| document.fields.values());
-        fields.map(|field| (field.name.as_str(), field.value.as_str()))
+        let fields = self.documents().flat_map(|(_, _, document)| &document.fields);
+        fields.filter(|(path, _)| !is_sops_key(path)).map(|(_, field)| (field.name.as_str(), field.value.as_str()))
     }
 
     /// All documents with their kinds and names, in order.

@@ -100,6 +100,7 @@ fn planner_refusal(
         unmanaged_removals: options.abandon,
         held_revision: options.allow_held,
         outside_window: options.outside_window,
+        suspension: false,
     };
     let proposal = TargetProposal { spec, waived: waived_checks, proposer: Some(proposer), now_ms };
     check_target(proposal, state).err().map(PushRefusal::Target)
