@@ -2,7 +2,7 @@
 //!
 //! Deliberately absent: changing the state of servers. A reload would forget it, so gates do that instead.
 
-use crate::CertificateValidity;
+use crate::Certificate;
 use hafen_model::text::output::ProgramOutput;
 use hafen_model::{Balancer, ProxyReport, ResourceId, ServerStatistics};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ pub struct ReloadError(ResourceId);
 pub async fn proxy_report(balancer: &ResourceId) -> ProxyReport {
     let statistics = request(balancer, "@1 show stat -1 4 -1 typed").await;
     let mut report = statistics.map(|text| parse_servers(&text)).unwrap_or_default();
-    for (index, validity) in CertificateValidity::of_installed(balancer).await {
+    for (index, Certificate { validity, .. }) in Certificate::of_installed(balancer).await {
         match index {
             0 => report.certificate_expires_ms = Some(validity.expires_ms),
             _ => _ = report.other_certificates_expire_ms.insert(index, validity.expires_ms),
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     fn certificate_expiry_ms(file: &[u8]) -> Option<u64> {
-        CertificateValidity::from_pem(file).map(|validity| validity.expires_ms)
+        Certificate::from_pem(file).map(|certificate| certificate.validity.expires_ms)
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub use address::announcer::{Announcer, find_conflicts};
 pub use address::links::LinkWatcher;
 pub use address::probe::{AddressProbe, AddressStatus, probe_addresses};
 pub use catalogue::{Catalogue, read_catalogue};
-pub use certificate::CertificateValidity;
+pub use certificate::{Certificate, CertificateValidity};
 pub use exit_watcher::ProcessDeath;
 pub use fence::{FenceAgentAction, FenceAgentRequest, FenceDeviceResult, FenceReport};
 pub use files::FILE_SET_STORE_DIR as FILE_SET_DIRECTORY;

@@ -105,6 +105,7 @@ pub(super) fn parse_own_node_id(shown_config: &str) -> Option<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::path::Path;
     use std::process::Command;
 
     /// What Debian's `drbdadm` would run on the first host.
@@ -129,7 +130,10 @@ mod tests {
         let file = directory.path().join("data.res");
         std::fs::write(&file, config.text()).unwrap();
         let program = if config.is_drbd_9 { "sbin/drbdadm" } else { "lib/drbd/drbdadm-84" };
-        let output = Command::new(hafen_model::testing::repository_path("target/agent-lab").join(program))
+        // `make distro-test` has the package installed, and `make deps` unpacks it.
+        let is_installed = Path::new("/usr").join(program).exists();
+        let root = if is_installed { "/usr".into() } else { hafen_model::testing::repository_path("target/agent-lab") };
+        let output = Command::new(root.join(program))
             .env("DRBD_DRIVER_VERSION_OVERRIDE", driver_version)
             .args(["--dry-run", "--config-file"])
             .arg(file)

@@ -22,6 +22,10 @@ pub enum HostError {
     Lock { path: String, cause: nix::Error },
     #[error("`{program}` is not installed")]
     NotInstalled { program: String },
+    #[error("{kind} refuses the mount option `{option}`; correct `options`")]
+    MountOptionRefused { kind: &'static str, option: String },
+    #[error("the kernel module `{module}` cannot be loaded; install it for the running kernel: {cause}")]
+    NoKernelModule { module: String, cause: Box<HostError> },
     #[error("{program}: {failure}")]
     ProgramFailed { program: String, failure: CommandFailure },
     #[error("{program}: {cause}")]

@@ -145,6 +145,12 @@ fn run_for_json_output(args: &[&str]) -> HostResult<serde_json::Value> {
         .map_err(|cause| HostError::InvalidJson { program: args[0].to_owned(), cause })
 }
 
+/// Runs `lvs` or `vgs`, with sizes in bytes. From LVM 2.03.26 on, its errors would be a part of the JSON.
+fn run_lvm_report(program: &str, args: &[&str]) -> HostResult<serde_json::Value> {
+    let format = ["--reportformat", "json", "--config", "log/report_command_log=0", "--units", "b", "--nosuffix"];
+    run_for_json_output(&[&[program], &format[..], args].concat())
+}
+
 impl LocalGuestHost {
     fn guest_name(&self) -> &str {
         self.instance.resource.as_str()

@@ -5,7 +5,7 @@ use super::backup::is_directory;
 use super::rbd::RbdStorage;
 use super::{
     HostError, HostResult, LocalGuestHost, create_world_readable_dir, processes, read_if_exists, remove_if_exists,
-    run_for_json_output, with_path_context,
+    run_lvm_report, with_path_context,
 };
 use crate::files::{check_links, none_if_missing, open_path};
 use hafen_fs::FileMode;
@@ -207,8 +207,7 @@ impl LvmStorage<'_> {
 
 impl VolumeStorage for LvmStorage<'_> {
     fn find(&self) -> HostResult<Option<VolumeInfo>> {
-        let options = ["--units", "b", "--nosuffix", "--options", "lv_full_name,lv_size,lv_tags", self.volume_group];
-        let lvs_report = run_for_json_output(&[&["lvs", "--reportformat", "json"][..], &options].concat())?;
+        let lvs_report = run_lvm_report("lvs", &["--options", "lv_full_name,lv_size,lv_tags", self.volume_group])?;
         let volumes = lvs_report["report"][0]["lv"].as_array().ok_or(HostError::LvsOutputLacksVolumes)?;
         let Some(volume) = volumes.iter().find(|lv| lv["lv_full_name"] == self.full_name()) else { return Ok(None) };
         let bytes: u64 = volume["lv_size"]

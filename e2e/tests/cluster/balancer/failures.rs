@@ -310,7 +310,10 @@ fn a_restart_that_halts_leads_to_the_cause() {
     shop.cluster.lab.node("n1").sh("sed -i 's/status = 200/status = 500/' /srv/shared/backend.py").ok();
     let output = shop.cluster.lab.node("n3").sh_for("hafen restart apis", WAIT_TIMEOUT);
     assert_contains(&output.stderr, "because the new version of api failed on n1. Next: `hafen why apis`");
-    assert_contains(&shop.cluster.hafen("n3", "why apis").stdout, "did not pass within 10s");
+    assert_contains(
+        &shop.cluster.hafen("n3", "why apis").stdout,
+        "did not pass in time (`operations.start.timeout` is 10s)",
+    );
     wait_until_served(&shop);
 }
 

@@ -7,7 +7,9 @@ pub use needs::HostNeeds;
 use super::backup::is_directory;
 use super::images::check_image_source;
 use super::libvirt::{VIRSH, remote_uri};
-use super::{HostError, HostResult, free_space, run_for_json_output, run_for_stdout, run_read_only_command};
+use super::{
+    HostError, HostResult, free_space, run_for_json_output, run_for_stdout, run_lvm_report, run_read_only_command,
+};
 use hafen_model::spec::guest::{DiskImage, SizeMib};
 use hafen_model::{Digest, NodeId, Spec};
 use hafen_state::{HostFacts, HostFault, HostReport};
@@ -251,8 +253,8 @@ fn check_directory(directory: &str, qemu_user: Option<QemuUser>) -> Option<HostF
 }
 
 fn free_space_of_volume_group(group: &str) -> Option<SizeMib> {
-    let args = ["vgs", "--reportformat", "json", "--units", "b", "--nosuffix", "--options", "vg_free", group];
-    let bytes: u64 = run_for_json_output(&args).ok()?["report"][0]["vg"][0]["vg_free"].as_str()?.parse().ok()?;
+    let output = run_lvm_report("vgs", &["--options", "vg_free", group]).ok()?;
+    let bytes: u64 = output["report"][0]["vg"][0]["vg_free"].as_str()?.parse().ok()?;
     Some(SizeMib(bytes >> 20))
 }
 

@@ -1,9 +1,12 @@
-//! Looks at what a new or changed volume would find on this node, before a commit is accepted. It changes nothing.
+//! Looks at what a new or changed volume would find on this node, before a commit is accepted. It changes nothing,
+//! except that it loads kernel modules.
 
-use super::{file_system, read_device_size, read_signatures, reservation, volume_group_rows};
+use super::{MountTrial, file_system, read_device_size, read_signatures, reservation, volume_group_rows};
 use crate::child::safe_paths::PathAction;
 use crate::guest::check_links;
-use crate::guest::{HostError, HostResult, drbd, is_installed, rbd, read_if_exists, run_for_stdout};
+use crate::guest::{
+    HostError, HostResult, drbd, is_installed, rbd, read_if_exists, run_for_stdout, run_read_only_command,
+};
 use crate::mounts::{self, BlockDevice};
 use hafen_guest::Signature;
 use hafen_model::spec::guest::SizeMib;
@@ -21,6 +24,8 @@ const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 #[serde(default)]
 pub struct StorageQuery {
     pub programs: Vec<String>,
+    pub kernel_modules: Vec<String>,
+    pub mount_trial: Option<MountTrial>,
     pub directory: Option<String>,
     pub measures_files: bool,
     pub device: Option<String>,
@@ -40,6 +45,8 @@ pub struct StorageQuery {
 pub struct StorageFacts {
     /// Why the volume cannot work here. The other fields may then be incomplete.
     pub error: Option<String>,
+    /// Why the mount options could not be tried.
+    pub mount_trial_error: Option<String>,
     pub has_files: bool,
     /// None if the files were not measured in time.
     pub files_size: Option<SizeMib>,
@@ -79,6 +86,14 @@ pub fn inspect(query: &StorageQuery) -> StorageFacts {
 fn collect_facts(query: &StorageQuery, facts: &mut StorageFacts) -> HostResult {
     if let Some(program) = query.programs.iter().find(|program| !is_installed(program)) {
         return Err(HostError::NotInstalled { program: program.clone() });
+    }
+    // Only loading shows that Secure Boot accepts a module.
+    for module in query.kernel_modules.iter().filter(|module| !Path::new("/sys/module").join(module).exists()) {
+        run_read_only_command(&["modprobe", "--", module])
+            .map_err(|cause| HostError::NoKernelModule { module: module.clone(), cause: Box::new(cause) })?;
+    }
+    if let Some(trial) = &query.mount_trial {
+        facts.mount_trial_error = trial.run()?;
     }
     if let Some(peer) = query.peer {
         facts.peer_error = drbd::try_drbd_port(peer, PEER_CONNECT_TIMEOUT).err().map(|error| error.to_string());

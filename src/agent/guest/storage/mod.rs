@@ -2,12 +2,14 @@
 
 mod file_system;
 mod inspect;
+mod mount_trial;
 mod reservation;
 pub mod write_test;
 
 pub use inspect::{StorageFacts, StorageQuery, VolumeGroupFacts, inspect};
+pub use mount_trial::MountTrial;
 
-use super::{HostError, HostResult, run_for_json_output, run_for_stdout, run_read_only_command};
+use super::{HostError, HostResult, run_for_stdout, run_lvm_report, run_read_only_command};
 use hafen_guest::Signature;
 use hafen_model::spec::guest::SizeMib;
 use serde::Deserialize;
@@ -36,8 +38,7 @@ pub(super) fn read_signatures(device: &str) -> HostResult<Vec<Signature>> {
 
 /// The rows that `vgs` prints for a volume group, also if another node has it. Sizes are in bytes.
 fn volume_group_rows(group: &str, fields: &str) -> HostResult<Vec<Value>> {
-    let args = ["vgs", "--foreign", "--reportformat", "json", "--units", "b", "--nosuffix", "--options", fields, group];
-    let output = run_for_json_output(&args)?;
+    let output = run_lvm_report("vgs", &["--foreign", "--options", fields, group])?;
     // The name of the list depends on the fields.
     let rows = output["report"][0].as_object().and_then(|lists| lists.values().find_map(Value::as_array));
     rows.cloned().ok_or(HostError::LvsOutputLacksVolumes)

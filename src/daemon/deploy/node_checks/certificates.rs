@@ -1,16 +1,16 @@
-//! Asks the nodes for the dates of the certificates that their Balancers would serve. HAProxy's own check ignores them.
+//! Asks the nodes about the certificates that their Balancers would serve. HAProxy's own check ignores dates and names.
 
 use super::Findings;
 use crate::peer::{PeerCall, PeerMethod};
 use crate::shared::Daemon;
-use hafen_agent::CertificateValidity;
+use hafen_agent::{Certificate, CertificateValidity};
 use hafen_api::format::format_timestamp;
 use hafen_api::report::text::join_names;
 use hafen_model::{Balancer, NodeId, ResourceId, SecretRefs, Spec};
 use hafen_net::RequestRetryPolicy;
 use hafen_state::State;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 type SecretsByBalancer = BTreeMap<ResourceId, SecretRefs>;
@@ -23,6 +23,33 @@ pub(crate) struct CertificateChange {
     index: usize,
     installed: Option<CertificateValidity>,
     next: CertificateValidity,
+    /// Only the first change of a Balancer has this.
+    #[serde(default)]
+    lost_names: LostNames,
+}
+
+/// The names that a Balancer serves now, and for which it would have no certificate.
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct LostNames {
+    names: BTreeSet<String>,
+    /// A certificate is replaced by one that has none of its names, which suggests that the wrong file was picked.
+    is_replaced: bool,
+}
+
+impl LostNames {
+    fn between(installed: &BTreeMap<usize, Certificate>, next: &BTreeMap<usize, Certificate>) -> Self {
+        let mut lost = Self::default();
+        // With fewer certificates and no unknown one, some were only removed from the list.
+        let is_only_removal = next.len() < installed.len()
+            && next.values().all(|other| installed.values().any(|certificate| certificate.shares_name_with(other)));
+        for certificate in installed.values().filter(|certificate| !certificate.names.is_empty()) {
+            let mut names = certificate.names.clone();
+            names.retain(|name| !next.values().any(|other| other.covers(name)));
+            lost.is_replaced |= !is_only_removal && !next.values().any(|other| certificate.shares_name_with(other));
+            lost.names.extend(names);
+        }
+        lost
+    }
 }
 
 pub(crate) struct ReadCertificates;
@@ -37,11 +64,18 @@ impl PeerCall for ReadCertificates {
     async fn answer(daemon: &Daemon, balancers: SecretsByBalancer) -> Vec<CertificateChange> {
         let mut changes = Vec::new();
         for (balancer, secrets) in balancers {
-            let installed = CertificateValidity::of_installed(&balancer).await;
+            let installed = Certificate::of_installed(&balancer).await;
             // The check of the files reports a certificate that cannot be read.
-            for (index, next) in daemon.runner().certificate_validities(secrets).await {
-                let installed = installed.get(&index).copied();
-                changes.push(CertificateChange { balancer: balancer.clone(), index, installed, next });
+            let next = daemon.runner().certificates_in(secrets).await;
+            let mut lost_names = LostNames::between(&installed, &next);
+            for (index, certificate) in next {
+                changes.push(CertificateChange {
+                    balancer: balancer.clone(),
+                    index,
+                    installed: installed.get(&index).map(|installed| installed.validity),
+                    next: certificate.validity,
+                    lost_names: std::mem::take(&mut lost_names),
+                });
             }
         }
         changes
@@ -53,12 +87,27 @@ pub(super) async fn check_certificates(daemon: &Daemon, spec: &Spec, state: &Sta
     let answers = findings.ask_nodes::<ReadCertificates>(daemon, "the certificates", requests(spec, state)).await;
     let now_ms = hafen_net::clock::wall_ms();
     let mut nodes_by_change: BTreeMap<CertificateChange, Vec<&str>> = BTreeMap::new();
+    let mut losses = BTreeSet::new();
     for (node, changes) in answers {
-        for change in changes.into_iter().filter(|change| !change.next.includes(now_ms)) {
-            nodes_by_change.entry(change).or_default().push(node.as_str());
+        for mut change in changes {
+            losses.insert((change.balancer.clone(), std::mem::take(&mut change.lost_names)));
+            if !change.next.includes(now_ms) {
+                nodes_by_change.entry(change).or_default().push(node.as_str());
+            }
         }
     }
-    for (CertificateChange { balancer, index, installed, next }, nodes) in nodes_by_change {
+    for (balancer, lost) in losses.into_iter().filter(|(_, lost)| !lost.names.is_empty()) {
+        let names = join_names(&Vec::from_iter(lost.names.iter().map(String::as_str)));
+        let message = format!("{balancer} would lose its certificate for {names}");
+        if lost.is_replaced && state.has_claims(&balancer) {
+            let advice =
+                "if that is intended, add the new one to the list `tls`, and remove the previous one in a later push";
+            findings.refuse(spec, &balancer, format!("{message}, because the new one is for other names; {advice}"));
+        } else {
+            findings.warn(spec, &balancer, message);
+        }
+    }
+    for (CertificateChange { balancer, index, installed, next, .. }, nodes) in nodes_by_change {
         let problem = if next.expires_ms <= now_ms {
             format!("expired at {}", format_timestamp(next.expires_ms))
         } else {
@@ -89,4 +138,34 @@ fn requests<'a>(spec: &'a Spec, state: &State) -> BTreeMap<&'a NodeId, SecretsBy
         }
     }
     requests
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn certificates(lists: &[&str]) -> BTreeMap<usize, Certificate> {
+        let validity = CertificateValidity { begins_ms: 0, expires_ms: 1 };
+        let names_of = |list: &&str| list.split_whitespace().map(str::to_owned).collect();
+        lists.iter().map(|list| Certificate { validity, names: names_of(list) }).enumerate().collect()
+    }
+
+    #[test]
+    fn only_a_certificate_without_any_of_the_previous_names_replaces_it() {
+        let cases: [(&[&str], &[&str], &str, bool); 9] = [
+            (&["shop.test", "wiki.test"], &["api.test"], "shop.test wiki.test", true),
+            (&["shop.test"], &["wiki.test"], "shop.test", true),
+            (&["shop.test", "wiki.test"], &["shop.test", "shop.test"], "wiki.test", true),
+            (&["shop.test", "wiki.test"], &["wiki.test", "shop.test"], "", false),
+            (&["shop.test", "wiki.test"], &["wiki.test"], "shop.test", false),
+            (&["shop.test www.shop.test"], &["shop.test"], "www.shop.test", false),
+            (&["www.shop.test"], &["*.shop.test"], "", false),
+            (&["*.shop.test"], &["www.shop.test"], "*.shop.test", false),
+            (&[""], &["shop.test"], "", false),
+        ];
+        for (installed, next, names, is_replaced) in cases {
+            let expected = LostNames { names: names.split_whitespace().map(str::to_owned).collect(), is_replaced };
+            assert_eq!(LostNames::between(&certificates(installed), &certificates(next)), expected, "{next:?}");
+        }
+    }
 }

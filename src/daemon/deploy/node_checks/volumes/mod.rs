@@ -4,7 +4,7 @@
 use super::Findings;
 use crate::peer::{PeerCall, PeerMethod};
 use crate::shared::Daemon;
-use hafen_agent::guest::storage::{self, StorageFacts, StorageQuery};
+use hafen_agent::guest::storage::{self, MountTrial, StorageFacts, StorageQuery};
 use hafen_api::transport::backend::ClusterBackend;
 use hafen_guest::{VolumeError, identify_file_system};
 use hafen_model::spec::guest::{DiskLocation, GuestDisk, SizeMib};
@@ -190,6 +190,13 @@ impl<'a> StorageChange<'a> {
         groups.any(|activated| activated == group).then_some((group, name))
     }
 
+    /// Options with which the volume is mounted have worked, whatever a scratch image says.
+    fn has_new_mount_options(&self) -> bool {
+        let previous = self.state.spec().and_then(|deployed| deployed.resources.get(self.name));
+        !self.state.has_claims(self.name)
+            || previous.is_none_or(|previous| previous.params.get("options") != self.resource.params.get("options"))
+    }
+
     fn query(&self, node: &NodeId) -> StorageQuery {
         let mut query = StorageQuery {
             reserved: self.resource.reserved_storage(),
@@ -199,6 +206,9 @@ impl<'a> StorageChange<'a> {
         };
         if let Some(mount) = self.resource.volume_mount() {
             query.programs.push(format!("mkfs.{}", mount.kind.name()));
+            if self.has_new_mount_options() {
+                query.mount_trial = mount.options.map(|options| MountTrial { kind: mount.kind, options });
+            }
             query.owner = mount.owner;
             query.group = mount.group;
         } else if let Some(kind @ ("nfs" | "nfs4" | "ceph" | "glusterfs")) = self.resource.file_system_type() {
@@ -207,9 +217,15 @@ impl<'a> StorageChange<'a> {
         match self.volume().and_then(Volume::location) {
             Some(location @ DiskLocation::Volume { group, .. }) => {
                 query.volume_group = Some(group.clone());
-                query.programs.extend(location.is_drbd_pair().then(|| "drbdadm".to_owned()));
+                if location.is_drbd_pair() {
+                    query.programs.push("drbdadm".to_owned());
+                    query.kernel_modules.push("drbd".to_owned());
+                }
             }
-            Some(DiskLocation::Rbd(pool)) => query.pool = Some(pool.clone()),
+            Some(DiskLocation::Rbd(pool)) => {
+                query.pool = Some(pool.clone());
+                query.kernel_modules.push("rbd".to_owned());
+            }
             Some(DiskLocation::Device(device)) => {
                 query.device = Some(device.clone());
                 query.volume_group = self.shared_logical_volume().map(|(group, _)| group.to_owned());
@@ -249,6 +265,9 @@ impl<'a> StorageChange<'a> {
         let mut answers = Vec::from_iter(answers);
         answers.sort_by_key(|(node, _)| Some(*node) != current_node);
         for (node, facts) in answers {
+            if let Some(error) = &facts.mount_trial_error {
+                warnings.push(format!("the mount options of {} were not tried on {node}: {error}", self.name));
+            }
             self.check_volume_group(volume, node, facts)?;
             self.check_directory(volume, node, facts)?;
             warnings.extend(self.check_device(volume, node, facts)?);
