@@ -5,6 +5,7 @@
 name: hafen
 on:
   pull_request:
+    types: [opened, reopened, synchronize, labeled, unlabeled] # a repeated run would see the earlier labels
   push:
     branches: [main]
 permissions:

@@ -14,13 +14,16 @@ const DIRECT_HOSTS: [&str; 5] =
     ["localhost", "127.0.0.1", "169.254.169.254", "metadata.google.internal", "100.100.100.200"];
 /// The resource agents that call the API of a cloud have these prefixes.
 const CLOUD_AGENT_PREFIXES: [&str; 7] = ["aliyun", "aws", "azure", "gcp", "ibm-cloud", "openstack", "powervs"];
+/// Names further agents that need the proxy, separated by commas or spaces. No list of ours can know a site's own.
+const AGENTS_VARIABLE: &str = "HAFEN_PROXY_AGENTS";
 
 pub(crate) fn for_program() -> Environment {
     variables(|name| std::env::var(name).ok())
 }
 
 pub(crate) fn for_resource_agent(name: &str) -> Environment {
-    if CLOUD_AGENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) { for_program() } else { Environment::new() }
+    let is_for_cloud = CLOUD_AGENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    if is_for_cloud || is_named_by_operator(name) { for_program() } else { Environment::new() }
 }
 
 /// A device with an address of its own, such as a BMC, is reached directly.
@@ -28,7 +31,16 @@ pub(crate) fn for_fence_agent(device: &hafen_model::FencingDevice) -> Environmen
     let has_address = ["ip", "ipaddr", "port_as_ip"]
         .iter()
         .any(|name| device.params.contains_key(*name) || device.secrets.contains_key(*name));
-    if has_address { Environment::new() } else { for_program() }
+    if !has_address || is_named_by_operator(&device.agent) { for_program() } else { Environment::new() }
+}
+
+fn is_named_by_operator(agent: &str) -> bool {
+    std::env::var(AGENTS_VARIABLE).is_ok_and(|list| is_in_list(agent, &list))
+}
+
+/// An item may be written as in a manifest, such as `ocf:acme:CloudIp`.
+fn is_in_list(agent: &str, list: &str) -> bool {
+    list.split([',', ' ']).any(|item| item.rsplit(':').next() == Some(agent))
 }
 
 fn variables(daemon_variable: impl Fn(&str) -> Option<String>) -> Environment {
@@ -52,6 +64,12 @@ mod tests {
 
     fn variables_with(daemon: &[(&str, &str)]) -> Environment {
         variables(|name| daemon.iter().find(|(set_name, _)| *set_name == name).map(|(_, value)| value.to_string()))
+    }
+
+    #[test]
+    fn an_operator_names_an_agent_with_or_without_its_provider() {
+        let list = "ocf:acme:CloudIp, fence_vmware_rest";
+        assert_eq!(["CloudIp", "fence_vmware_rest", "Cloud"].map(|agent| is_in_list(agent, list)), [true, true, false]);
     }
 
     #[test]

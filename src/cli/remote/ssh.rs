@@ -126,18 +126,25 @@ impl Ssh {
 
     /// Timeouts for a node that is off, unless the user has configured some.
     async fn default_options(&self, target: &[String]) -> Vec<String> {
-        let mut options = Vec::new();
-        for setting in self.query(&["-G"], target).await.unwrap_or_default().lines() {
-            match setting {
-                "connecttimeout none" => options.push(format!("-oConnectTimeout={}", CONNECT_TIMEOUT.as_secs())),
-                "serveraliveinterval 0" => {
-                    options.push(format!("-oServerAliveInterval={SERVER_ALIVE_INTERVAL_SECONDS}"))
-                }
-                _ => {}
-            }
-        }
-        options
+        options_for_settings(&self.query(&["-G"], target).await.unwrap_or_default())
     }
+}
+
+/// `settings` is the output of `ssh -G`.
+fn options_for_settings(settings: &str) -> Vec<String> {
+    // The timeout would include the login to a jump host, which may ask for a second factor.
+    let has_proxy = settings.lines().any(|line| line.starts_with("proxyjump ") || line.starts_with("proxycommand "));
+    let mut options = Vec::new();
+    for setting in settings.lines() {
+        match setting {
+            "connecttimeout none" if !has_proxy => {
+                options.push(format!("-oConnectTimeout={}", CONNECT_TIMEOUT.as_secs()))
+            }
+            "serveraliveinterval 0" => options.push(format!("-oServerAliveInterval={SERVER_ALIVE_INTERVAL_SECONDS}")),
+            _ => {}
+        }
+    }
+    options
 }
 
 fn relay_command(data_dir: &Path) -> String {
@@ -164,5 +171,18 @@ fn error_for_exit_code(code: Option<i32>) -> SshError {
         Some(EXIT_CODE_OF_UNKNOWN_COMMAND) => SshError::NotInstalled,
         Some(code) if code == Exit::Usage as i32 => SshError::OlderRelease,
         Some(_) => SshError::NoRelay,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_direct_connection_gets_a_timeout() {
+        assert_eq!(options_for_settings("connecttimeout none\n"), ["-oConnectTimeout=4"]);
+        for proxy in ["proxyjump bastion", "proxycommand tunnel %h"] {
+            assert_eq!(options_for_settings(&format!("connecttimeout none\n{proxy}\n")), [""; 0]);
+        }
     }
 }
