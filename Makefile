@@ -85,10 +85,11 @@ recipe-test: deps-recipes ## each recipe of `hafen new service` with Debian's se
 	$(CARGO) test --locked --workspace --test cluster services::recipes::$(ONLY) -- --ignored --nocapture --test-threads=1
 
 DISTRO_TESTS = services::recipes:: databases::mariadb:: databases::faults::galera \
-  balancer::planned:: balancer::failures::power_cuts balancer::failures::a_reload
+  balancer::planned:: balancer::failures::power_cuts balancer::failures::a_reload \
+  lifecycle::rpm:: services::containers:: routine_of_network_manager guest::drbd_config::
 
-distro-test: debian-13 ## the recipes, and a Balancer's updates and power cuts, on nodes with Debian 13 (ONLY=redis; as root, an hour)
-	$(CARGO) $(ON_DEBIAN_13) test --locked --workspace --test cluster -- --include-ignored --nocapture --test-threads=1 $(or $(ONLY),$(DISTRO_TESTS))
+distro-test: debian-13 ## the recipes, a Balancer, the rpm, NetworkManager, Podman and DRBD 9's parser on Debian 13 (ONLY=redis; as root, an hour)
+	$(CARGO) $(ON_DEBIAN_13) test --locked --workspace --lib --test cluster -- --include-ignored --nocapture --test-threads=1 $(or $(ONLY),$(DISTRO_TESTS))
 
 ansible-test: deps-ansible $(if $(DEB),,deb) ## the role installs the package on three nodes, which survive a power cut (DEB=FILE; as root, minutes)
 	DEB=$$(realpath $(or $(DEB),target/debian/*.deb)) $(CARGO) test --locked --workspace --test cluster lifecycle::ansible:: -- --ignored --nocapture

@@ -11,6 +11,8 @@ PACKAGES=(
     systemd-sysv dbus libpam-systemd procps psmisc kmod iproute2 nftables iputils-ping perl python3 git curl openssl
     ca-certificates resource-agents fence-agents-ipmilan bc haproxy nginx postgresql redis-server mariadb-server
     mariadb-backup slapd ldap-utils chrony bind9 bind9-dnsutils python3-psycopg2 python3-pymysql python3-redis
+    # These stand for RHEL.
+    rpm make network-manager podman crun busybox-static drbd-utils
 )
 # Outside of the checkout, because the user `_apt` must reach it. Other packages give another directory.
 ROOT=/var/tmp/hafen-debian-13-$(sha256sum <<<"${PACKAGES[*]}" | cut -c1-8)

@@ -14,7 +14,7 @@ SUITES=(
     'pack-test ; ; src/source/|src/daemon/deploy/sync'
     'upgrade-test ; PREVIOUS_RELEASE=cf31b3a ; src/(state|log|net|heartbeat)/|src/daemon/membership/|previous_release'
     'recipe-test ; ONLY=redis ; manifests/|src/cli/author/new/|services/recipes'
-    'distro-test ; ONLY=services::recipes::redis ; src/manifest/agents|e2e/distro'
+    'distro-test ; ONLY=services::recipes::redis ; src/manifest/agents|e2e/distro|hafen.spec|lifecycle/rpm|services/containers'
     'watchdog-test ; CASES=frozen ; watchdog|e2e/vm/(image|power)|src/reconcile/fencing/'
     'mutants ; ; src/sim/|src/model/planted'
     'db-test ; ONLY=faults::random_postgresql_with_three_nodes MINUTES=2 ; src/daemon/databases/|src/reconcile/replication/|e2e/.*/databases/|docs/databases'

@@ -5,4 +5,5 @@ mod cut_over;
 mod keys;
 mod packages;
 mod previous_release;
+mod rpm;
 mod upgrade;

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod clones;
+mod containers;
 mod databases;
 mod external;
 mod files;

@@ -16,7 +16,9 @@ fn addresses_outlast_the_routine_of_network_manager() {
     let paths = [repository_path("target/network-manager-lab"), cluster.lab.shared().join("network-manager")];
     assert!(Command::new("cp").arg("-r").args(paths).status().expect("cp runs").success());
     for node in cluster.lab.nodes() {
-        node.sh("tar -cC /srv/shared/network-manager --exclude=./etc --exclude=*.deb . | tar -xC / --keep-directory-symlink").ok();
+        if !node.sh("test -e /usr/sbin/NetworkManager").success() {
+            node.sh("tar -cC /srv/shared/network-manager --exclude=./etc --exclude=*.deb . | tar -xC / --keep-directory-symlink").ok();
+        }
         write_file(
             node,
             "/etc/NetworkManager/NetworkManager.conf",
