@@ -1,6 +1,6 @@
 //! What the end-to-end tests, the benchmarks and the tools share: machines made of namespaces, and clusters on them.
 //!
-//! It uses hafen only as a program. With the simulator it shares the list of known violations.
+//! It uses hafen only as a program. With the simulator it shares the generator of random numbers.
 
 pub mod balancer;
 pub mod chaos;

@@ -1,6 +1,6 @@
 //! `make chaos`: plays the life of real clusters for as long as you like, and prints the violations per 100 events.
 //!
-//! Each episode has a new seed, and the next shape of cluster. It fails if it finds a violation that is not known.
+//! Each episode has a new seed, and the next shape of cluster. It fails if it finds a violation.
 
 use std::process::ExitCode;
 use std::thread;
@@ -26,12 +26,15 @@ fn main() -> ExitCode {
             let episode_count = results.len();
             let reports = Vec::from_iter(results.into_iter().flatten());
             print!("\n{}", chaos::summary(&reports));
-            let mut violations = reports.iter().flat_map(|report| &report.violations);
             if reports.len() < episode_count {
                 eprintln!("error: {} episodes have ended with a panic", episode_count - reports.len());
                 return ExitCode::FAILURE;
             }
-            if violations.all(|violation| violation.known.is_some()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+            if reports.iter().all(|report| report.violations.is_empty()) {
+                ExitCode::SUCCESS
+            } else {
+                ExitCode::FAILURE
+            }
         }
         Err(error) => {
             eprintln!("error: {error}\n{USAGE}");

@@ -34,6 +34,8 @@ pub struct WaivedChecks {
     pub held_revision: bool,
     /// Allow the target to interrupt services while no change window is open.
     pub outside_window: bool,
+    /// Allow the target while an operator has suspended deployments. No option of a push does that.
+    pub suspension: bool,
 }
 
 impl WaivedChecks {
@@ -44,7 +46,13 @@ impl WaivedChecks {
         unmanaged_removals: true,
         held_revision: true,
         outside_window: true,
+        suspension: false,
     };
+
+    /// Change windows and suspensions limit what people deploy, and never the undoing of that.
+    pub fn for_rollback(self) -> Self {
+        Self { outside_window: true, suspension: true, ..self }
+    }
 }
 
 /// A spec that is to become the target.
@@ -137,9 +145,13 @@ pub enum TargetRefusal {
 }
 
 impl TargetRefusal {
-    /// Whether the same commit may be accepted later, when a node has returned or was fenced.
+    /// Whether the same commit may be accepted later, when a node has returned or was fenced, or deployments are
+    /// allowed again.
     pub fn is_transient(&self) -> bool {
-        matches!(self, Self::NoQuorum { .. } | Self::AwaitsLostNode { .. })
+        matches!(
+            self,
+            Self::NoQuorum { .. } | Self::AwaitsLostNode { .. } | Self::Suspended(_) | Self::OutsideWindow { .. }
+        )
     }
 
     /// Whether [`WaivedChecks::ALL`] waives this refusal.
@@ -169,7 +181,9 @@ impl TargetRefusal {
 /// Checks whether a spec may become the target now.
 pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), TargetRefusal> {
     let TargetProposal { spec, waived, proposer, now_ms } = proposal;
-    if let Some(reason) = state.deploy_suspension_reason() {
+    if !waived.suspension
+        && let Some(reason) = state.deploy_suspension_reason()
+    {
         return Err(TargetRefusal::Suspended(reason));
     }
     if !waived.held_revision

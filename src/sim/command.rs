@@ -5,10 +5,9 @@
 use crate::crossing::{self, Case, CaseRunner};
 use crate::schedule::SEEDS_PER_CLUSTER;
 use crate::schedule::traits::Traits;
-use crate::{KnownViolation, RunResult, RunStats, Schedule, TraceLevel, TraceLine, Violation};
+use crate::{RunResult, RunStats, Schedule, TraceLevel, TraceLine, Violation};
 #[cfg(feature = "mutants")]
 use hafen_model::planted::Planted;
-use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -201,29 +200,13 @@ fn run_crossing(
     let cases = [singles, crossing::sample(pairs, pair_count, seed)].concat();
     let results = run_cases(&cases, thread_count_or_default(thread_count));
     let mut outcome = SimOutcome::Passed;
-    let mut cases_by_violation: BTreeMap<KnownViolation, Vec<&Case>> = BTreeMap::new();
-    let mut affected_count = 0;
     for (case, result) in results {
-        match result {
-            Ok(stats) => {
-                affected_count += usize::from(!stats.known_violations.is_empty());
-                for known in stats.known_violations {
-                    cases_by_violation.entry(known).or_default().push(case);
-                }
-            }
-            Err(violation) => {
-                eprintln!("{program} cross --case \"{case}\": {violation}");
-                outcome = SimOutcome::Failed;
-            }
+        if let Err(violation) = result {
+            eprintln!("{program} cross --case \"{case}\": {violation}");
+            outcome = SimOutcome::Failed;
         }
     }
-    let (case_count, seconds) = (cases.len(), started_at.elapsed().as_secs());
-    let mut text =
-        format!("{case_count} of {total_count} cases in {seconds} s; {affected_count} have known violations\n");
-    for (known, cases) in cases_by_violation {
-        text += &format!("{:>7} {known:?}, such as \"{}\"\n", cases.len(), cases[0]);
-    }
-    print(&text)?;
+    print(&format!("{} of {total_count} cases in {} s\n", cases.len(), started_at.elapsed().as_secs()))?;
     Ok(outcome)
 }
 
@@ -268,7 +251,6 @@ fn run_seeds(
     let fault_count = AtomicU64::new(0);
     let log_entry_count = AtomicU64::new(0);
     let fence_attempt_count = AtomicU64::new(0);
-    let affected_count = AtomicU64::new(0);
     let started_at = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..thread_count {
@@ -285,8 +267,6 @@ fn run_seeds(
                                 fault_count.fetch_add(stats.fault_count, Ordering::Relaxed);
                                 log_entry_count.fetch_add(stats.log_entry_count, Ordering::Relaxed);
                                 fence_attempt_count.fetch_add(stats.fence_attempt_count, Ordering::Relaxed);
-                                affected_count
-                                    .fetch_add(u64::from(!stats.known_violations.is_empty()), Ordering::Relaxed);
                                 passed_count.fetch_add(1, Ordering::Relaxed);
                             }
                             Err(_) => _ = failing_seed.fetch_min(seed, Ordering::Relaxed),
@@ -312,12 +292,11 @@ fn run_seeds(
     let passed_count = passed_count.into_inner();
     let text = format!(
         "{passed_count} schedules from seed {first_seed} in {elapsed_seconds:.0} s ({:.0} per second per thread): \
-         {} faults, {} entries, {} fencing attempts; {} have known violations\n",
+         {} faults, {} entries, {} fencing attempts\n",
         passed_count as f64 / elapsed_seconds / thread_count as f64,
         fault_count.into_inner(),
         log_entry_count.into_inner(),
         fence_attempt_count.into_inner(),
-        affected_count.into_inner()
     );
     print(&text)?;
     let failing_seed = failing_seed.into_inner();

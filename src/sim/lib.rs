@@ -17,7 +17,6 @@
 //! - `operator` sends commands and pushes through their real checks.
 //! - `clients` checks what clients see. `availability` has faults that last, and clusters for them.
 //! - `crossing` tries each action of an operator beside each of those faults.
-//! - `known_violations` lists what these find, and hafen still has to fix.
 //! - `shrink` finds fewer faults that cause the same violation.
 //! - `script` runs scenarios that are written as sentences. `command` is the command line.
 //!
@@ -35,7 +34,6 @@ mod export_tests;
 mod faults;
 mod files;
 mod guests;
-mod known_violations;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 mod operator;
@@ -57,7 +55,6 @@ mod updates;
 mod world;
 
 pub use check::{Invariant, Violation};
-pub use known_violations::KnownViolation;
 pub use schedule::Schedule;
 pub use shrink::shrink;
 pub use world::{RunStats, TraceLevel, TraceLine};

@@ -208,6 +208,8 @@ pub enum Feature {
     LinkConfirmations,
     /// Nodes report the checks of external services and of their addresses. A health check may have its own interval.
     CheckReports,
+    /// A commit is confirmed only while clients can use the services that they could use before it.
+    TrialsAskClients,
 }
 
 impl Feature {
@@ -310,6 +312,7 @@ impl Feature {
             | Self::AcceptedLossRejoinsReplicas
             | Self::LinkConfirmations
             | Self::CheckReports
+            | Self::TrialsAskClients
             | Self::LostReplicasHoldNothingUp => 6,
         }
     }

@@ -52,6 +52,7 @@ mod previous_names;
 pub mod query;
 mod refusal;
 mod restarts;
+mod service_condition;
 mod sessions;
 pub mod storage;
 #[doc(hidden)]
@@ -128,6 +129,7 @@ pub use overrides::{
 pub use previous_names::*;
 pub use refusal::Refusal;
 pub use restarts::Restart;
+pub use service_condition::{BalancerFaults, DownCause, ServiceCondition, UnusableCause};
 pub use sessions::{Session, SessionChange, Sessions};
 pub use storage::document::{StateDocument, StateDocumentError};
 pub use storage::export::ExportedTarget;

@@ -2,7 +2,7 @@
 
 use crate::connectivity::FailedComponents;
 use hafen_model::{NodeId, ResourceId, Spec};
-use hafen_state::{ClientLink, LinkFault, LinkFaultKind, State};
+use hafen_state::{BalancerFaults, ClientLink, LinkFault, LinkFaultKind, ServiceCondition, State, UnusableCause};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The floating addresses that are in the subnet of each link between the nodes.
@@ -44,8 +44,9 @@ fn unreachable_on(spec: &Spec, failed: &FailedComponents, node: &NodeId) -> BTre
     resources
 }
 
-/// The resources that run on a node that has lost their network.
-pub(crate) fn unreachable_resources(state: &State) -> BTreeSet<ResourceId> {
-    let keys = state.claims.keys().filter(|key| state.is_link_down(&key.instance.resource, &key.node));
-    keys.map(|key| key.instance.resource.clone()).collect()
+/// The resources that run only on nodes that have lost their network.
+pub(crate) fn unreachable_resources(spec: &Spec, state: &State) -> BTreeSet<ResourceId> {
+    let mut conditions = state.service_conditions(spec, &BalancerFaults::new(), state.now_ms);
+    conditions.retain(|_, condition| *condition == ServiceCondition::Unusable(UnusableCause::LinkDown));
+    conditions.into_keys().cloned().collect()
 }

@@ -171,7 +171,7 @@ impl FaultSimulation {
         SimulationResult {
             newly_unplaced,
             never_placed,
-            unreachable: client_links::unreachable_resources(&self.state),
+            unreachable: client_links::unreachable_resources(&self.effective_spec, &self.state),
             connectivity: self.connectivity.clone(),
             running,
             fenced: self.fenced_nodes.clone(),

@@ -7,7 +7,7 @@
 //! - `case` and `event` say what can happen, and `model` what must follow. They are pure.
 //! - `episode` carries out and judges each event, with `operator`, `faults` and `clients`.
 //! - `schedule` has the faults of a storm.
-//! - `violation` has what the checks can find, and `known` compares that with the known violations.
+//! - `violation` has what the checks can find.
 //!
 //! A seed decides the events. They also depend on where hafen has put the services, so the same seed may end
 //! differently. The report has the case that has happened.
@@ -17,7 +17,6 @@ mod clients;
 mod episode;
 mod event;
 mod faults;
-mod known;
 mod machines;
 mod manifests;
 mod model;

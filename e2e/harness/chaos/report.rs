@@ -12,13 +12,13 @@ pub struct Report {
     pub violations: Vec<Violation>,
     /// The rows that the database has acknowledged.
     pub row_count: usize,
-    /// Only after a violation that is not known.
+    /// Only after a violation.
     pub log_dir: Option<PathBuf>,
 }
 
 impl Report {
     pub(super) fn new(lab: &Lab, case: Case, violations: Vec<Violation>, row_count: usize) -> Self {
-        let log_dir = violations.iter().any(|violation| violation.known.is_none()).then(|| save_logs(lab));
+        let log_dir = (!violations.is_empty()).then(|| save_logs(lab));
         Self { case, violations, row_count, log_dir }
     }
 
@@ -46,16 +46,12 @@ impl fmt::Display for Report {
 pub fn summary(reports: &[Report]) -> String {
     let event_count: usize = reports.iter().map(|report| report.case.events.len()).sum();
     let mut text = format!("{event_count} events in {} episodes\n", reports.len());
-    text += &format!("{:<24}{:>6}{:>6}{:>16}\n", "check", "new", "known", "per 100 events");
+    text += &format!("{:<24}{:>12}{:>16}\n", "check", "violations", "per 100 events");
     for check in Check::ALL.map(Some).into_iter().chain([None]) {
         let is_of_check = |violation: &Violation| check.is_none_or(|check| violation.finding.check() == check);
-        let (mut total, mut new) = (0, 0);
-        for report in reports {
-            total += report.event_count(is_of_check);
-            new += report.event_count(|violation| is_of_check(violation) && violation.known.is_none());
-        }
+        let total: usize = reports.iter().map(|report| report.event_count(is_of_check)).sum();
         let rate = 100.0 * total as f64 / event_count.max(1) as f64;
-        text += &format!("{:<24}{new:>6}{:>6}{rate:>16.2}\n", check.map_or("all", Check::name), total - new);
+        text += &format!("{:<24}{total:>12}{rate:>16.2}\n", check.map_or("all", Check::name));
     }
     text
 }

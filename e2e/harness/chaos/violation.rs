@@ -1,7 +1,6 @@
 //! The seven checks, and what they can find.
 
 use super::event::{Event, Service, node_name};
-use hafen_sim::KnownViolation;
 use std::fmt;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,7 +98,6 @@ pub struct Violation {
     pub event_number: usize,
     pub event: Event,
     pub finding: Finding,
-    pub known: Option<KnownViolation>,
 }
 
 impl Finding {
@@ -154,10 +152,6 @@ impl fmt::Display for Finding {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.known {
-            Some(known) => write!(f, "known violation {known:?}")?,
-            None => write!(f, "VIOLATION")?,
-        }
-        write!(f, " at event {}, `{}`: {}", self.event_number, self.event, self.finding)
+        write!(f, "VIOLATION at event {}, `{}`: {}", self.event_number, self.event, self.finding)
     }
 }

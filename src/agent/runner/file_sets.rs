@@ -3,7 +3,7 @@
 use super::locks::spawn_blocking_with_lock;
 use super::roles::{FAILED_PROMOTED, may_have_promoted};
 use super::{ActionResult, AgentRunner, RunnerInner};
-use crate::CertificateValidity;
+use crate::Certificate;
 use crate::command::{self, CommandFailure};
 use crate::files::LocalFileHost;
 use hafen_files::{
@@ -63,15 +63,15 @@ impl AgentRunner {
         Some(problems)
     }
 
-    /// The dates of the certificates in the secrets of a Balancer that can be read, by their index in `tls`.
-    pub async fn certificate_validities(&self, secrets: SecretRefs) -> BTreeMap<usize, CertificateValidity> {
+    /// The certificates in the secrets of a Balancer that can be read, by their index in `tls`.
+    pub async fn certificates_in(&self, secrets: SecretRefs) -> BTreeMap<usize, Certificate> {
         let key_file = self.inner.file_host.key_file.clone();
         let decryption = tokio::task::spawn_blocking(move || crate::secrets::decrypt_all(&secrets, &key_file));
         let mut certificates = BTreeMap::new();
         let Ok(Ok(values)) = decryption.await else { return certificates };
         for index in 0.. {
             let Some(text) = values.get(&Balancer::secret_name("certificate", index)) else { break };
-            certificates.extend(CertificateValidity::from_pem(text.as_bytes()).map(|validity| (index, validity)));
+            certificates.extend(Certificate::from_pem(text.as_bytes()).map(|certificate| (index, certificate)));
         }
         certificates
     }
@@ -206,7 +206,8 @@ impl RunnerInner {
     fn output_of_failure(&self, request: &AgentRequest, outcome: &AgentOutcome) -> String {
         let records = self.file_host.store.records(&(&request.instance.resource).into()).unwrap_or_default();
         let Some(failure_with_newest) = records.ledger.failure_with_newest() else { return outcome.output.clone() };
-        let failure = CommandFailure::new(outcome.status, &records.ledger.redact(outcome.output.clone()));
+        let outcome = AgentOutcome { output: records.ledger.redact(outcome.output.clone()), ..outcome.clone() };
+        let failure = describe_failure(request, &outcome);
         format!("with the new config: {failure_with_newest}\nwith the previous config: {failure}")
     }
 
@@ -243,7 +244,8 @@ impl RunnerInner {
     ) -> bool {
         let is_start = request.kind == ActionKind::Start;
         let has_read_files = is_start || files.on_change.is_some();
-        if matches!(outcome.status, ExecStatus::NotRun | ExecStatus::NotInstalled) || !has_read_files {
+        // "Not installed" counts too: the files may be those from which a generator makes the unit.
+        if outcome.status == ExecStatus::NotRun || !has_read_files {
             return false;
         }
         let records = self.file_host.store.records(&(&request.instance.resource).into());
@@ -252,7 +254,7 @@ impl RunnerInner {
         if is_start && is_on_trial && !self.stop(request).await.succeeded(ActionKind::Stop) {
             return false;
         }
-        let reason = CommandFailure::new(outcome.status, &outcome.output).to_string();
+        let reason = describe_failure(request, outcome);
         self.with_installer(request, move |mut installer| installer.revert_to_previous_files(&reason))
             .await
             .unwrap_or(false)
@@ -305,4 +307,11 @@ impl RunnerInner {
         let current_invocation = self.systemd.invocation_id(unit).await.map_err(FileError::host)?;
         Ok(current_invocation == Some(promoted_invocation))
     }
+}
+
+fn describe_failure(request: &AgentRequest, outcome: &AgentOutcome) -> String {
+    if outcome.status == ExecStatus::TimedOut {
+        return format!("its {} timed out, and {}", request.kind, super::timeouts::describe(request));
+    }
+    CommandFailure::new(outcome.status, &outcome.output).to_string()
 }

@@ -10,7 +10,6 @@ use super::{AgentRunner, RunnerInner};
 use crate::health::{self, DELAY_AFTER_RELOAD, HealthCheckResult, RETRY_INTERVAL, WhyNotRun};
 use hafen_model::{
     ActionKind, AgentOutcome, AgentRequest, ExecStatus, FileSets, HealthCheck, InstanceId, MonitorResult, ResourceId,
-    duration,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,6 +24,8 @@ pub(super) struct HealthRecords {
     records: Mutex<BTreeMap<InstanceId, HealthRecord>>,
     /// The resources whose check fails on all nodes. It fails none of their monitors.
     failing_everywhere: Mutex<BTreeSet<ResourceId>>,
+    /// The resources whose check has failed between two monitors. That counts towards no failure.
+    failing_between_monitors: Mutex<BTreeSet<ResourceId>>,
 }
 
 #[derive(Default)]
@@ -90,7 +91,17 @@ impl AgentRunner {
     pub fn failing_checks(&self) -> BTreeSet<ResourceId> {
         let records = self.inner.health_records.lock();
         let failing_records = records.iter().filter(|(_, record)| record.failures > 0 || record.is_excused);
-        failing_records.map(|(instance, _)| instance.resource.clone()).collect()
+        let mut resources =
+            self.inner.health_records.failing_between_monitors.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        resources.extend(failing_records.map(|(instance, _)| instance.resource.clone()));
+        resources
+    }
+
+    /// Returns whether that is a change.
+    pub fn set_checks_failing_between_monitors(&self, resources: BTreeSet<ResourceId>) -> bool {
+        let mut current =
+            self.inner.health_records.failing_between_monitors.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut *current, resources) != *current
     }
 
     pub fn set_checks_failing_everywhere(&self, resources: BTreeSet<ResourceId>) {
@@ -206,8 +217,8 @@ impl RunnerInner {
                 }
             };
             if Instant::now() + RETRY_INTERVAL >= deadline {
-                let timeout = duration::format(request.timeout);
-                return Some(format!("the health check {} did not pass within {timeout}: {reason}", check.method));
+                let timeout = super::timeouts::describe(request);
+                return Some(format!("the health check {} did not pass in time ({timeout}): {reason}", check.method));
             }
             // A guest may take ten minutes to boot, and one that hangs in its boot must not resist a power-off or a
             // drain for that long.

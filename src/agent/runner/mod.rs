@@ -22,6 +22,7 @@ mod locks;
 mod mounts;
 mod replication;
 mod roles;
+mod timeouts;
 mod volume_checks;
 mod volumes;
 
@@ -317,7 +318,10 @@ impl RunnerInner {
         };
         let result = self.verify_unmounted(&request, started_at, result).await;
         let result = self.verify_no_hidden_files(&request, result).await;
-        let (status, output) = self.handle_leftover_processes(&request, agent, result).await;
+        let (status, mut output) = self.handle_leftover_processes(&request, agent, result).await;
+        if status == ExecStatus::TimedOut {
+            output = format!("{}\n{}", output.trim_end(), timeouts::describe(&request)).trim_start().to_owned();
+        }
         let output = self.redact_output(&request, output, redacted_values);
         let outcome = AgentOutcome { status, output, duration: started_at.elapsed() };
         if action_changes_service_state(request.kind) {

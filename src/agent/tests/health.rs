@@ -46,7 +46,7 @@ async fn a_service_that_never_becomes_healthy_has_failed_to_start_and_is_not_sto
     let service = CheckedService::new("echo no reply; exit 7");
     let outcome = service.run_within(ActionKind::Start, Duration::from_secs(3)).await;
     assert_eq!(outcome.status, ExecStatus::Exited(1));
-    expect!["the health check `sh` did not pass within 3s: no reply"].assert_eq(&outcome.output);
+    expect!["the health check `sh` did not pass in time (its timeout is 3s): no reply"].assert_eq(&outcome.output);
     assert_eq!(service.run(ActionKind::Probe).await.monitor_result(), MonitorResult::Running);
 }
 

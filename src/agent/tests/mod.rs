@@ -161,7 +161,8 @@ async fn a_missing_agent_is_not_installed_and_a_hanging_one_times_out() {
         request(ActionKind::Stop, instance, resource("ocf:test:hang", &[("password", "hunter2")]), None);
     hanging_stop.timeout = Duration::from_millis(300);
     let outcome = fixture.runner.run(hanging_stop).await;
-    assert_eq!((outcome.status, outcome.output.as_str()), (ExecStatus::TimedOut, "started with ********"));
+    assert_eq!(outcome.status, ExecStatus::TimedOut);
+    assert_eq!(outcome.output, "started with ********\nits timeout is 300ms");
     assert_eq!(fs::read_dir(fixture.dir.path().join("data/journal")).unwrap().count(), 0);
 }
 

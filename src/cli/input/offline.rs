@@ -164,8 +164,14 @@ pub fn plan_without_daemon(cluster: &ClusterFromFile) -> PlanView {
         "signatures, change windows, removals, suspensions and rollbacks, because this plan is offline".to_owned(),
         format!("{}, because this plan is offline", planned::NODE_CHECKS),
     ];
-    for field in &diff.not_compared {
-        view.warnings.push(format!("{field} is hidden in the state file, and is assumed to be unchanged"));
+    if !diff.not_compared.is_empty() {
+        let fields = diff.not_compared.join(", ");
+        view.skipped_checks.push(format!("changes of {fields}, because the state file hides their values"));
+    }
+    for field in diff.not_compared.iter().filter(|field| field.starts_with("Resource")) {
+        view.unknown_effects.push(format!(
+            "the state file hides {field}, whose change would restart the service; move it to `secrets`"
+        ));
     }
     view
 }

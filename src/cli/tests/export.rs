@@ -136,7 +136,8 @@ fn plan_against_export(text: &str, (spec, documents): (Spec, ManifestListing)) -
 fn a_plan_beside_an_export_is_that_of_the_cluster() {
     let unchanged_plan = plan_with_params(DB_PARAMS);
     assert_eq!((unchanged_plan.changes.len(), unchanged_plan.actions.len()), (0, 0), "{unchanged_plan:?}");
-    assert_eq!(unchanged_plan.warnings.len(), 3, "what is hidden is not compared: {:?}", unchanged_plan.warnings);
+    assert_eq!(unchanged_plan.warnings, [""; 0]);
+    assert!(unchanged_plan.skipped_checks.iter().any(|check| check.contains("hides their values")));
     let changed_plan = plan_with_params(&DB_PARAMS.replace("/run/db", "/run/other"));
     assert_eq!(changed_plan.actions.iter().map(|a| a.impact).collect::<Vec<_>>(), [Impact::Restart]);
     let field = &changed_plan.changes[0].fields[0];

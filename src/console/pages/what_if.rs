@@ -184,7 +184,8 @@ fn placement_after_failure(mut map: MapView, loss: &LossAnswer) -> MapView {
     }
     for row in &mut map.rows {
         let Some(marks) = loss.marks.get(&row.name) else { continue };
-        row.wrong = loss.homeless.iter().any(|unplaced| unplaced.resource == row.name);
+        row.wrong =
+            loss.unreachable.contains(&row.name) || loss.homeless.iter().any(|unplaced| unplaced.resource == row.name);
         row.note = Some(match destination(&row.marks, marks) {
             Some(node) => format!("moves to {node}"),
             None if !marks.values().any(|mark| mark.serves()) => "stays down".to_owned(),

@@ -47,7 +47,7 @@ async fn watch_health(daemon: &Arc<Daemon>) {
                 let recent_events =
                     events.iter().filter(|event| event.at_ms + RECENT_EVENT_MS >= daemon.log_clock_ms());
                 down_services.extend(recent_events.filter_map(interrupted_resource));
-                down_services = outages(&placement_table_view(&state, &status), &status, &down_services);
+                down_services = outages(&placement_table_view(&state, &status), &state, &status, &down_services);
             }
             change = health_change(&status, &down_services, &state.notifications);
         }

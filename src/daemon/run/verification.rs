@@ -6,6 +6,7 @@ use crate::tasks::sleep_until_next_poll;
 use futures_util::future::join_all;
 use hafen_agent::{HealthCheckResult, MAX_PARALLEL_HEALTH_CHECKS};
 use hafen_api::report::balancers::serving_node;
+use hafen_model::ResourceId;
 use hafen_reconcile::{BackendSample, ContactSnapshot, FailedCheck, NodeEvent, SymptomDetector};
 use hafen_state::port::Log;
 use hafen_state::{ClaimKey, Feature, State, Symptom, SymptomKind};
@@ -32,13 +33,19 @@ pub(crate) async fn watch_instances(daemon: Arc<Daemon>) {
     let mut detector = SymptomDetector::default();
     let mut watcher = Watcher { daemon, reported_symptoms: Mutex::default(), check_deadline: MIN_CHECK_DEADLINE };
     loop {
-        if lock(&watcher.reported_symptoms).is_empty() && states.wait_for(|state| has_work(state)).await.is_err() {
-            return;
+        if lock(&watcher.reported_symptoms).is_empty() && !has_work(&watcher.daemon.log().state()) {
+            report_other_failing_checks(&watcher.daemon, BTreeSet::new());
+            if states.wait_for(|state| has_work(state)).await.is_err() {
+                return;
+            }
         }
         let state = watcher.daemon.log().state();
         let started_at = Instant::now();
-        let (failed_checks, samples) =
-            tokio::join!(watcher.run_checks(&state), sample_backends(&watcher.daemon, &state));
+        let (failed_checks, samples, ()) = tokio::join!(
+            watcher.run_checks(&state),
+            sample_backends(&watcher.daemon, &state),
+            check_other_instances(&watcher.daemon, &state),
+        );
         if failed_checks.is_empty() {
             watcher.check_deadline = watcher.check_deadline.max(2 * started_at.elapsed());
         }
@@ -100,7 +107,36 @@ impl Watcher {
             HealthCheckResult::NotRun(why) => (false, why.to_string()),
         };
         tracing::warn!(resource = %key.instance, why, "the new version has not passed its health check");
-        Some(FailedCheck { key: key.clone(), since, max_failures: check.failures, has_run })
+        Some(FailedCheck::new(&self.daemon.log().state(), key, since, check.failures, has_run))
+    }
+}
+
+/// Runs the checks of the instances on this node that have no new version, but show what the commit does.
+async fn check_other_instances(daemon: &Daemon, state: &State) {
+    let Some(spec) = state.spec() else { return };
+    let mut checks = Vec::new();
+    for (key, _) in state.claims_on(&daemon.node_config().name) {
+        if let Some(check) = spec.files.health_check(&key.instance.resource)
+            && state.is_checked_for_comparison(key)
+        {
+            checks.push((key.instance.resource.clone(), spec.files.health_check_on(&key.node, check)));
+        }
+    }
+    let mut failing_resources = BTreeSet::new();
+    for batch in checks.chunks(MAX_PARALLEL_HEALTH_CHECKS) {
+        let results = join_all(batch.iter().map(|(_, check)| daemon.runner().try_health_check(check))).await;
+        for ((resource, _), result) in batch.iter().zip(results) {
+            if let HealthCheckResult::Failed(_) = result {
+                failing_resources.insert(resource.clone());
+            }
+        }
+    }
+    report_other_failing_checks(daemon, failing_resources);
+}
+
+fn report_other_failing_checks(daemon: &Daemon, resources: BTreeSet<ResourceId>) {
+    if daemon.runner().set_checks_failing_between_monitors(resources) {
+        let _ = daemon.parts.events.send(NodeEvent::FailingChecks(daemon.runner().failing_checks()));
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) fn rollback(state: &State, request: &OperateRequest, operator: &str) 
 /// A rollback must pass the same checks as a push.
 fn ensure_rollback_allowed(state: &State, waived_checks: WaivedChecks) -> Result<(), ApiError> {
     let Some(spec) = state.last_good_spec() else { return Ok(()) };
-    let proposal = TargetProposal { spec, waived: waived_checks, proposer: None, now_ms: state.now_ms };
+    let proposal = TargetProposal { spec, waived: waived_checks.for_rollback(), proposer: None, now_ms: state.now_ms };
     let Err(refusal) = check_target(proposal, state) else { return Ok(()) };
     let message = format!("the rollback is refused: {refusal}");
     if refusal.can_be_waived() {

@@ -309,7 +309,8 @@ mod tests {
         cluster.state.claims.values_mut().for_each(|claim| claim.phase = hafen_state::Phase::Starting);
         cluster.add_history("shop@n1", 1);
         let status = planned_status(&cluster, DEFAULT_CONTEXT);
-        expect!["converging: shop has failed, and is starting. Next: run `hafen logs shop`"].assert_eq(&status.summary);
+        expect!["converging: shop has failed, and is starting: failed. Next: run `hafen logs shop`"]
+            .assert_eq(&status.summary);
         let mut guest = GuestView { name: "shop".into(), node: Some("n1".into()), ..GuestView::default() };
         add_cause(&mut guest, &status.detected_problems, &status.resources);
         assert_eq!(guest.cause().as_deref(), status.summary.strip_prefix("converging: "));

@@ -3,7 +3,7 @@
 //! The status, `hafen why` and the steps of the overview all get their advice for an instance from here.
 
 use super::text::{button_label_and_cli_command, join_names, resource_of};
-use crate::types::{Operation, ProblemKind};
+use crate::types::{Operation, ProblemKind, RollbackBy};
 use hafen_model::compat::ProblemWithFix;
 use hafen_model::{Kind, Origin, ResourceId, Spec};
 use hafen_plan::{MissingAgent, ObstacleHint, Remedy, Setting};
@@ -49,6 +49,8 @@ pub(super) enum FailureAdvice<'a> {
     ReadLogs,
     /// The cause is known and is on the node, so no change in git helps.
     RunFix(&'a str),
+    RollBack,
+    AwaitRollback,
     ReadOutput,
 }
 
@@ -57,6 +59,8 @@ impl<'a> FailureAdvice<'a> {
         match problem {
             ProblemKind::InstanceFailed { has_previous_config: true, .. } => Self::ReadLogs,
             ProblemKind::InstanceFailed { fix_command: Some(command), .. } => Self::RunFix(command),
+            ProblemKind::InstanceFailed { rollback: Some(RollbackBy::Operator), .. } => Self::RollBack,
+            ProblemKind::InstanceFailed { rollback: Some(RollbackBy::Cluster), .. } => Self::AwaitRollback,
             _ => Self::ReadOutput,
         }
     }
@@ -70,6 +74,14 @@ impl<'a> FailureAdvice<'a> {
                 "read `hafen logs {resource} --node {node}`. If the cause is in git, push a fix. Otherwise {cleanup}"
             ),
             (Self::RunFix(command), _) => run_fix_hint(command, node.as_str(), resource),
+            (Self::RollBack, _) => {
+                format!(
+                    "run `hafen rollback`, because {resource} has failed after a commit; or {read_output}, and push a fix"
+                )
+            }
+            (Self::AwaitRollback, _) => {
+                format!("{read_output}. If this lasts, hafen rolls the commit back; `hafen rollback` does that at once")
+            }
             (Self::ReadOutput, Some(origin)) => {
                 format!("{read_output}. If the cause is in the manifest ({origin}), push a fix. Otherwise {cleanup}")
             }

@@ -276,5 +276,7 @@ pub(crate) fn describe_start_after_failure(row: &ResourceView) -> Option<String>
     if row.fail_count == 0 || !row.has_phase(Phase::Starting) {
         return None;
     }
-    Some(format!("{} has failed, and is starting. Next: run `hafen logs {}`", row.instance, row.resource()))
+    let failure = row.last_failure.as_deref().unwrap_or_default().trim_end_matches([':', ' ', '.']);
+    let cause = if failure.is_empty() { String::new() } else { format!(": {}", crate::single_line(failure)) };
+    Some(format!("{} has failed, and is starting{cause}. Next: run `hafen logs {}`", row.instance, row.resource()))
 }

@@ -56,7 +56,7 @@ pub use plan::{
     CheckView, Contribution, EstimateBasis, EstimateView, FailOn, FileChange, Impact, Otherwise, OtherwiseChange,
     OutageView, PlanView, PlannedAction, Unplaced, Untouched, WhyInstance, WhyView,
 };
-pub use problem::{InstanceFailure, NoLeaderCause, NodeLag, NodeLoss, PortFinding, Problem, ProblemKind};
+pub use problem::{InstanceFailure, NoLeaderCause, NodeLag, NodeLoss, PortFinding, Problem, ProblemKind, RollbackBy};
 pub use progress::Progress;
 pub use request::{
     CheckRequest, DeviceAnswerState, DeviceAnswerView, FenceCheckRequest, FenceCheckView, FenceKind, FenceRequest,

@@ -315,6 +315,9 @@ pub struct LossAnswer {
     pub keeps_quorum: bool,
     /// The resources that could not run, or not be promoted, after the loss.
     pub homeless: Vec<HomelessView>,
+    /// The resources that would run, but that clients could not reach.
+    #[serde(default)]
+    pub unreachable: Vec<String>,
     /// The resources that would be down temporarily, each with the estimated duration. The duration is null if it is
     /// unknown.
     pub outages: BTreeMap<String, Option<EstimateView>>,
@@ -328,8 +331,8 @@ impl LossAnswer {
         self.outages.values().copied().collect::<Option<Vec<_>>>()?.into_iter().max()
     }
 
-    /// Whether the cluster keeps its quorum and every resource still has a node.
+    /// Whether the cluster keeps its quorum and every resource still has a node that its clients reach.
     pub fn is_survived(&self) -> bool {
-        self.keeps_quorum && self.homeless.is_empty()
+        self.keeps_quorum && self.homeless.is_empty() && self.unreachable.is_empty()
     }
 }

@@ -43,6 +43,9 @@ pub struct PlanView {
     /// Why it would be unsafe to apply the plan.
     pub dangers: Vec<String>,
     pub warnings: Vec<String>,
+    /// Why the plan may lack actions. `hafen plan --fail-on` does not pass such a plan.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unknown_effects: Vec<String>,
     /// The checks of a push that this dry run has left out, each with the reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped_checks: Vec<String>,

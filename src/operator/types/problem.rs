@@ -94,6 +94,10 @@ pub enum ProblemKind {
         failure: InstanceFailure,
         /// Whether that node has gone back to the previous config files, because the service failed with the new ones.
         has_previous_config: bool,
+        /// Set if a recent commit may be the cause.
+        rollback: Option<RollbackBy>,
+        /// What that commit has changed. Many agents do not say which of their parameters is wrong.
+        changed_fields: Vec<String>,
         /// Where the manifests define the resource.
         origin: Option<Origin>,
         /// A node that could run the resource if it were not drained.
@@ -355,6 +359,8 @@ impl PortFinding {
 pub enum NodeLoss {
     /// The node was fenced, and has not rejoined the cluster.
     Fenced,
+    /// The node was fenced a moment ago, and hafen switches it on again.
+    Rebooting,
     /// The node was fenced, and its devices then failed to switch it on again.
     PowerOnFailed { error: String },
     /// The last attempt to fence the node failed, but other evidence, such as an operator's word, says that it was off.
@@ -442,4 +448,11 @@ impl ProblemKind {
     pub fn needs_fence_confirmation(&self) -> bool {
         matches!(self, Self::NodeLost { loss: NodeLoss::NotProvenOff { .. } | NodeLoss::FencingFailed { .. }, .. })
     }
+}
+
+/// Who would undo the commit after which a service has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RollbackBy {
+    Cluster,
+    Operator,
 }

@@ -13,13 +13,13 @@
 //!
 //! Deliberately absent: how a status is sent (`forge`), and what is stored (`state::outbox`).
 
-use super::health::ClusterHealth;
+use super::health::{ClusterHealth, Problem};
 use crate::Effect;
 use crate::context::Context;
 use crate::output::Output;
 use hafen_model::text::excerpt;
 use hafen_model::{CommitState, CommitStatus, Revision, StatusDelivery};
-use hafen_state::deploy::rollout::Trial;
+use hafen_state::deploy::rollout::{Trial, reason_without_failure};
 use hafen_state::{Command, Feature, MAX_COMMIT_STATUS_CHARS, StatusDeliveryState};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -206,17 +206,23 @@ fn changed_status(cx: &Context, revision: &Revision, health: &ClusterHealth<'_>)
     let is_pending = entry.state == CommitState::Pending;
     match &cx.state.rollout.trial {
         Trial::Passed { by, .. } => Some((CommitState::Success, format!("confirmed: {by}"))),
-        Trial::Failed { reason, .. } if is_pending => Some((CommitState::Failure, reason.clone())),
+        Trial::Failed { reason, .. } if is_pending => {
+            Some((CommitState::Failure, reason_without_failure(reason).to_owned()))
+        }
         // While the commit is on trial, only the end of the trial changes its status.
         Trial::On { .. } | Trial::Failed { .. } => None,
         Trial::Off => match health.first_problem(cx) {
             None if cx.state.rollout.excused_until_effective.is_none() => {
                 Some((CommitState::Success, "deployed; the cluster is healthy".into()))
             }
-            Some(problem) if is_pending && cx.state.now_ms >= entry.since_ms + COMMIT_HEALTH_DEADLINE_MS => Some((
-                CommitState::Failure,
-                format!("not healthy after {} min: {problem}", COMMIT_HEALTH_DEADLINE_MS / 60_000),
-            )),
+            Some(Problem::OfCommit(problem))
+                if is_pending && cx.state.now_ms >= entry.since_ms + COMMIT_HEALTH_DEADLINE_MS =>
+            {
+                Some((
+                    CommitState::Failure,
+                    format!("not healthy after {} min: {problem}", COMMIT_HEALTH_DEADLINE_MS / 60_000),
+                ))
+            }
             Some(_) | None => None,
         },
     }

@@ -1,15 +1,19 @@
 //! Whether the cluster is healthy with its target. Trials and the commit statuses for a forge (such as GitHub) use the
 //! same rules.
 //!
-//! The cluster is healthy if the plan would change nothing. Some problems are not the fault of a commit and do not
-//! count: unmanaged resources, instances that wait until a lost node is proven off, what an operator stopped, and
-//! resources that did not run before the commit either.
+//! The cluster is healthy if the plan would change nothing, and clients can use its services. A problem either counts
+//! against the commit, or has a cause outside of it and only keeps it from being confirmed. Some do neither: unmanaged
+//! resources, what an operator stopped, lost replicas, and resources that did not work before the commit either.
 
 use crate::context::Context;
-use hafen_model::{InstanceId, Reason, ResourceId};
+use hafen_model::{Dependencies, FileStatus, InstanceId, Reason, ResourceId, Spec};
 use hafen_plan::{self as plan, InstanceVerdict};
-use hafen_state::State;
+use hafen_state::{
+    BalancerFaults, DownCause, Feature, Override, OverrideKind, OverrideScope, Phase, ServiceCondition, State,
+    UnusableCause, UpdateHaltCause,
+};
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 /// The results of the last plan that decide whether the cluster is healthy.
 pub(super) struct ClusterHealth<'a> {
@@ -17,60 +21,124 @@ pub(super) struct ClusterHealth<'a> {
     pub plan_verdicts: &'a BTreeMap<InstanceId, InstanceVerdict>,
     /// Whether the plan changes nothing about where services run.
     pub is_plan_idle: bool,
+    /// Emptied by each new plan. There are many steps for each.
+    pub cached_problems: &'a OnceLock<Problems>,
 }
 
-impl ClusterHealth<'_> {
-    /// The first reason why the cluster is not healthy, in one line. Returns `None` if it is healthy.
-    pub fn first_problem(&self, cx: &Context) -> Option<String> {
-        if let Some(halt) = cx.state.halt_caused_by_target() {
-            return Some(halt.to_string());
-        }
-        if let Some((instance, problem)) = self.instance_problems(cx).first() {
-            return Some(format!("{instance}: {problem}"));
-        }
-        if let Some(outdated_file_set) =
-            cx.state.out_of_date_file_sets().iter().find(|outdated_file_set| outdated_file_set.is_behind())
-        {
-            return Some(outdated_file_set.to_string());
-        }
-        if !self.is_plan_idle || has_turn_in_verification(&cx.state) {
-            return Some("some actions are still pending".to_owned());
-        }
-        None
-    }
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Problem {
+    /// The commit may be its cause.
+    OfCommit(String),
+    /// The previous version fails too. They may lack the same thing, or the new version may be what harms it.
+    OfBothVersions(String),
+    /// Its cause is elsewhere, so the commit cannot be judged yet.
+    NotYet,
+}
 
-    /// One problem for each resource or file set that has any.
-    pub fn problems_by_resource(&self, cx: &Context) -> BTreeMap<ResourceId, String> {
-        let mut problems = BTreeMap::new();
-        for (instance, problem) in self.instance_problems(cx) {
-            problems.insert(instance.resource, problem);
+impl Problem {
+    pub fn text(&self) -> Option<&str> {
+        match self {
+            Self::OfCommit(text) | Self::OfBothVersions(text) => Some(text),
+            Self::NotYet => None,
         }
-        for outdated_file_set in cx.state.out_of_date_file_sets() {
-            if outdated_file_set.is_behind() {
-                problems.insert(ResourceId::from(outdated_file_set.file_set.name()), outdated_file_set.to_string());
+    }
+}
+
+/// One problem for each resource or file set that has any.
+pub(super) type Problems = BTreeMap<ResourceId, Problem>;
+
+impl ClusterHealth<'_> {
+    /// The first reason why the cluster is not healthy. Returns `None` if it is healthy.
+    pub fn first_problem(&self, cx: &Context) -> Option<Problem> {
+        if let Some(halt) = cx.state.halt_caused_by_target() {
+            return Some(Problem::OfCommit(halt.to_string()));
+        }
+        let problems = self.problems(cx);
+        for (name, problem) in problems {
+            if let Some(text) = problem.text() {
+                return Some(Problem::OfCommit(format!("{name}: {text}")));
             }
         }
-        problems
+        if !problems.is_empty() {
+            return Some(Problem::NotYet);
+        }
+        let is_busy = !self.is_plan_idle || has_turn_in_verification(&cx.state);
+        is_busy.then(|| Problem::OfCommit("some actions are still pending".to_owned()))
     }
 
-    /// The problems of instances, without those that an operator caused by stopping something.
-    fn instance_problems(&self, cx: &Context) -> Vec<(InstanceId, String)> {
+    pub fn problems(&self, cx: &Context) -> &Problems {
+        self.cached_problems.get_or_init(|| self.find_problems(cx))
+    }
+
+    fn find_problems(&self, cx: &Context) -> Problems {
         let state = &cx.state;
-        let operator_stops =
-            state.spec().map(|spec| plan::operator_stops(spec, state, self.plan_verdicts)).unwrap_or_default();
-        let mut problems = Vec::new();
+        let mut problems = Problems::new();
+        let Some(spec) = state.spec() else { return problems };
+        let mut waiting_resources = Vec::new();
+        let operator_stops = plan::operator_stops(spec, state, self.plan_verdicts);
         for (instance, verdict) in self.plan_verdicts.iter().chain(cx.graph.verdicts()) {
             if operator_stops.stop_affecting(instance, verdict).is_none()
-                && let Some(problem) = problem_in_verdict(instance, verdict)
+                && let Some(text) = problem_in_verdict(instance, verdict)
             {
-                problems.push((instance.clone(), problem));
+                let is_blocked = matches!(verdict, InstanceVerdict::Blocked(_));
+                let is_pending = !is_blocked && is_untried_and_harmless(state, &instance.resource);
+                add_problem(
+                    &mut problems,
+                    &instance.resource,
+                    if is_pending { Problem::NotYet } else { Problem::OfCommit(text) },
+                );
+            }
+        }
+        let awaited_nodes =
+            if problems.is_empty() { BTreeMap::new() } else { plan::starts_awaiting_lost_nodes(spec, state) };
+        for name in awaited_nodes.keys() {
+            if problems.contains_key(name) && last_failure(state, name).is_none() {
+                waiting_resources.push(name);
             }
         }
         for symptom in state.symptoms() {
-            problems.push((symptom.key.instance.clone(), format!("it {} on {}", symptom.kind, symptom.key.node)));
+            let resource = &symptom.key.instance.resource;
+            problems
+                .insert(resource.clone(), Problem::OfCommit(format!("it {} on {}", symptom.kind, symptom.key.node)));
         }
-        for resource in state.resources_failing_check_everywhere() {
-            problems.push((InstanceId::plain(resource), "its health check fails on all nodes".to_owned()));
+        for file_set in state.out_of_date_file_sets().iter().filter(|file_set| file_set.is_behind()) {
+            let name = ResourceId::from(file_set.file_set.name());
+            if file_set.is_under_way() && last_failure(state, &name).is_none() {
+                add_problem(&mut problems, &name, Problem::NotYet);
+            } else {
+                problems.insert(name, Problem::OfCommit(file_set.to_string()));
+            }
+        }
+        for (name, problem) in &mut problems {
+            if let Problem::OfCommit(text) = problem
+                && state.is_excused_by_previous_version(name)
+            {
+                *problem = Problem::OfBothVersions(std::mem::take(text));
+            }
+        }
+        // The failed instance has stopped, so it harms nothing.
+        for halt in state.updates.values().filter_map(|update| update.halt.as_ref()) {
+            if halt.cause == UpdateHaltCause::BothVersionsFail {
+                waiting_resources.push(&halt.resource);
+            }
+        }
+        // The symptoms stand for what HAProxy says.
+        for (name, condition) in state.service_conditions(spec, &BalancerFaults::new(), state.now_ms) {
+            match problem_in_condition(spec, state, name, &condition) {
+                Some(Problem::NotYet) => waiting_resources.push(name),
+                Some(problem) => add_problem(&mut problems, name, problem),
+                None if is_changed_and_stopped(spec, state, name, &condition) => {
+                    add_problem(&mut problems, name, Problem::NotYet)
+                }
+                None => {}
+            }
+        }
+        if !waiting_resources.is_empty() {
+            let mut dependants = Dependencies::of(spec).dependants_of(waiting_resources.iter().copied());
+            dependants.retain(|name| problems.contains_key(*name));
+            for name in dependants.into_iter().chain(waiting_resources) {
+                problems.insert(name.clone(), Problem::NotYet);
+            }
         }
         problems
     }
@@ -85,8 +153,26 @@ pub(super) fn has_turn_in_verification(state: &State) -> bool {
         .any(|(clone, update)| update.halt.is_none() && !state.turns_in_verification(spec, clone).is_empty())
 }
 
-/// Describes the problem in the planner's verdict about an instance. Returns `None` if there is none, or if a commit
-/// cannot have caused it.
+/// The newest failure of a resource, with the last lines of its output. A rollback clears it from the state.
+pub(super) fn last_failure(state: &State, resource: &ResourceId) -> Option<String> {
+    let records = state.history.iter().filter(|(key, record)| {
+        key.instance.resource == *resource && record.fail_count > 0 && !record.last_failure.is_empty()
+    });
+    let newest = records.map(|(_, record)| record).max_by_key(|record| record.last_failure_ms);
+    let (spec, target) = (state.spec()?, state.target.as_ref()?);
+    // A start with the previous files has cleared the failure of that with the new ones.
+    if newest.is_none_or(|record| record.last_failure_ms < target.accepted_ms) {
+        for node in spec.nodes.keys() {
+            if let Some(FileStatus::Refused(reason)) = state.file_status(spec, &resource.into(), node) {
+                return Some(reason.clone());
+            }
+        }
+    }
+    Some(newest?.last_failure.trim_end_matches([':', ' ']).to_owned())
+}
+
+/// Describes the problem in the planner's verdict about an instance. Returns `None` if there is none, or if it is one
+/// only when clients notice it.
 fn problem_in_verdict(instance: &InstanceId, verdict: &InstanceVerdict) -> Option<String> {
     match verdict {
         InstanceVerdict::Keep => None,
@@ -100,4 +186,103 @@ fn problem_in_verdict(instance: &InstanceId, verdict: &InstanceVerdict) -> Optio
             reason => Some(reason.message_for(&instance.resource)),
         },
     }
+}
+
+/// Keeps the first problem of a resource, unless that only waits.
+fn add_problem(problems: &mut Problems, name: &ResourceId, problem: Problem) {
+    if problems.get(name).is_none_or(|first| *first == Problem::NotYet) {
+        problems.insert(name.clone(), problem);
+    }
+}
+
+/// Whether the new version has yet to begin its start, and a rollback would bring nothing back to clients. That may last,
+/// as on a node that cannot run agents.
+fn is_untried_and_harmless(state: &State, name: &ResourceId) -> bool {
+    let is_new = state.last_good_spec().is_some_and(|last_good| !last_good.resources.contains_key(name));
+    let is_trying = state.claims_of(name).any(|(_, claim)| matches!(claim.phase, Phase::Starting | Phase::Promoting));
+    (is_new || state.has_claims(name)) && !is_trying && last_failure(state, name).is_none()
+}
+
+fn problem_in_condition(
+    spec: &Spec,
+    state: &State,
+    name: &ResourceId,
+    condition: &ServiceCondition,
+) -> Option<Problem> {
+    if *condition == ServiceCondition::Unusable(UnusableCause::CheckFailsEverywhere) {
+        return Some(Problem::OfCommit("its health check fails on all nodes".to_owned()));
+    }
+    // Below this level, the log does not know which services clients could not use before the commit.
+    if !state.has(Feature::TrialsAskClients) {
+        return None;
+    }
+    let (text, has_other_cause) = match condition {
+        // The monitor may need minutes to restart it for that.
+        ServiceCondition::Serving if state.is_check_failing_wherever_it_runs(name) => {
+            ("it fails its health check".to_owned(), false)
+        }
+        // The verdicts say why a resource does not run.
+        ServiceCondition::Serving | ServiceCondition::Down(DownCause::TargetRole | DownCause::NotRunning) => {
+            return None;
+        }
+        ServiceCondition::Down(DownCause::NodeLost(_)) => return Some(Problem::NotYet),
+        ServiceCondition::Down(DownCause::NoPrimary) if is_primary_unable_to_stop(state, name) => {
+            return Some(Problem::NotYet);
+        }
+        ServiceCondition::Down(DownCause::NoPrimary) => {
+            ("it has no primary".to_owned(), has_lost_node_since_commit(spec, state, name))
+        }
+        ServiceCondition::Unusable(cause @ UnusableCause::LinkDown) => {
+            (format!("it {cause}"), !state.is_affected_by(spec, name))
+        }
+        ServiceCondition::Unusable(cause @ (UnusableCause::WritesBlocked | UnusableCause::ReplicasCatchingUp)) => {
+            (format!("it {cause}"), has_lost_node_since_commit(spec, state, name))
+        }
+        ServiceCondition::Unusable(
+            cause @ (UnusableCause::CheckFailsEverywhere
+            | UnusableCause::NoBackend
+            | UnusableCause::RouteWithoutBackend
+            | UnusableCause::CertificateExpired),
+        ) => (format!("it {cause}"), false),
+    };
+    if state.claims_of(name).all(|(key, _)| state.is_unmanaged_on(name, &key.node)) {
+        return None;
+    }
+    Some(if has_other_cause { Problem::NotYet } else { Problem::OfCommit(text) })
+}
+
+/// No other instance can be promoted then, with or without a rollback.
+fn is_primary_unable_to_stop(state: &State, name: &ResourceId) -> bool {
+    state.claims_of(name).any(|(key, claim)| claim.may_be_promoted() && state.was_agent_not_run(key))
+}
+
+/// Whether the commit has changed a service that does not run, for example because an operator has stopped what it needs.
+fn is_changed_and_stopped(spec: &Spec, state: &State, name: &ResourceId, condition: &ServiceCondition) -> bool {
+    *condition == ServiceCondition::Down(DownCause::NotRunning)
+        && state.has(Feature::TrialsAskClients)
+        && spec.resources[name].managed
+        && state.would_rollback_restore(name)
+}
+
+/// Whether a node of this resource has gone away since the commit, or an operator has taken one from it.
+fn has_lost_node_since_commit(spec: &Spec, state: &State, name: &ResourceId) -> bool {
+    let Some(target) = &state.target else { return false };
+    let is_recent_ban = |entry: &Override| match (&entry.kind, &entry.scope) {
+        (OverrideKind::Ban { .. }, OverrideScope::Resource(scope)) => {
+            entry.since_ms >= target.accepted_ms && spec.primitives_of(scope).contains(&name)
+        }
+        _ => false,
+    };
+    for node in spec.nodes_without_ban(name) {
+        let away_since_ms = match state.nodes.get(node) {
+            Some(record) if !state.is_online(node) => {
+                Some(record.suspicion.as_ref().map_or(record.since_ms, |suspicion| suspicion.since_ms))
+            }
+            Some(_) | None => state.drain_override(node).map(|drain| drain.since_ms),
+        };
+        if away_since_ms.is_some_and(|since_ms| since_ms >= target.accepted_ms) {
+            return true;
+        }
+    }
+    state.overrides.values().any(is_recent_ban)
 }

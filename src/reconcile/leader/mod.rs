@@ -11,6 +11,7 @@ mod peer_leases;
 mod suspicions;
 pub(crate) mod takeover;
 mod trial;
+mod trial_deadline;
 
 use crate::context::Context;
 use crate::fencing::early_power_check::SilentNodes;
@@ -23,10 +24,11 @@ use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, InstanceId, LogIndex, NodeId, Spec};
 use hafen_plan::{self as plan, InstanceVerdict};
 use hafen_state::{AssignmentChange, Command, Feature, Membership, State};
-use health::ClusterHealth;
+use health::{ClusterHealth, Problems};
 use membership::BootsWithRestoredDisk;
 use peer_leases::PeerLeases;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 use std::time::Duration;
 use suspicions::{FailureDetector, PeerObservations};
 use trial::TrialTracker;
@@ -40,6 +42,7 @@ pub(crate) struct LeaderDuties {
     last_plan_inputs: Option<PlanInputs>,
     /// The last plan's verdicts about instances that do not run as they should.
     plan_verdicts: BTreeMap<InstanceId, InstanceVerdict>,
+    problems: OnceLock<Problems>,
     clock: ClusterClock,
     failure_detector: FailureDetector,
     peer_leases: PeerLeases,
@@ -98,7 +101,11 @@ impl LeaderDuties {
             boots_ended_by_reboot: &boots_ended_by_reboot,
         };
         commands.extend(self.failure_detector.commands(cx, &peer_observations));
-        let health = ClusterHealth { plan_verdicts: &self.plan_verdicts, is_plan_idle: plan_commands.is_empty() };
+        let health = ClusterHealth {
+            plan_verdicts: &self.plan_verdicts,
+            is_plan_idle: plan_commands.is_empty(),
+            cached_problems: &self.problems,
+        };
         commands.extend(plan_commands);
         commands.extend(assignment_after_returns(cx, &commands));
         commands.extend(self.peer_leases.watchdog_elapsed_commands(cx));
@@ -146,6 +153,7 @@ impl LeaderDuties {
         let mut commands: Vec<Command> = plan.awaited.iter().filter_map(|node| self_reset_command(cx, node)).collect();
         self.peer_leases.set_nodes_awaiting_off_proof(plan.awaited);
         self.plan_verdicts = plan.verdicts;
+        self.problems = OnceLock::new();
         if planted(Planted::FencesNoSilentNode) {
             plan.fence.clear();
         }

@@ -5,16 +5,17 @@
 //! command is applied (`state::rollout`). So the consequence happens only once, even if the leader changes.
 //!
 //! If a maintenance keeps a commit from taking effect, the commit is neither confirmed nor rolled back. Its trial
-//! waits.
+//! waits. So it does for a problem whose cause is elsewhere (`trial_deadline`).
 
-use super::health::{ClusterHealth, has_turn_in_verification};
+use super::health::{ClusterHealth, Problems, has_turn_in_verification, last_failure};
+use super::trial_deadline::DeadlinePause;
 use crate::context::Context;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ConfirmedBy, LogIndex, ResourceId, Revision, Spec};
 use hafen_plan::{self as plan, TargetProposal, WaivedChecks};
-use hafen_state::deploy::rollout::Trial;
+use hafen_state::deploy::rollout::{Trial, reason_with_failure};
 use hafen_state::{Command, Feature, State};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ pub(super) struct TrialTracker {
     healthy_period: Option<HealthyPeriod>,
     cached_target_delay: Option<CachedTargetDelay>,
     /// The problems in the state with this index. There are many steps for each state.
-    cached_problems: Option<(LogIndex, Arc<BTreeMap<ResourceId, String>>)>,
+    cached_problems: Option<(LogIndex, Arc<Problems>)>,
+    pause: DeadlinePause,
     /// The log index of the state in which the rollback last failed the checks of a push. It is checked again only in a
     /// newer state.
     rollback_refused_at: Option<LogIndex>,
@@ -54,14 +56,14 @@ impl TrialTracker {
         cx: &Context,
         health: &ClusterHealth<'_>,
         excused_resources: &BTreeSet<ResourceId>,
-    ) -> Arc<BTreeMap<ResourceId, String>> {
+    ) -> Arc<Problems> {
         let state = &cx.state;
         if let Some((index, problems)) = &self.cached_problems
             && *index == state.index
         {
             return Arc::clone(problems);
         }
-        let mut problems = health.problems_by_resource(cx);
+        let mut problems = health.problems(cx).clone();
         problems.retain(|name, _| !excused_resources.contains(name) && !is_update_paused_by_maintenance(state, name));
         let problems = Arc::new(problems);
         self.cached_problems = Some((state.index, Arc::clone(&problems)));
@@ -75,6 +77,7 @@ impl TrialTracker {
         let target = state.target.as_ref()?;
         let Some(excused_resources) = state.rollout.excused() else {
             self.healthy_period = None;
+            self.pause = DeadlinePause::default();
             return None;
         };
         let problems = self.unexcused_problems(cx, health, excused_resources);
@@ -101,6 +104,7 @@ impl TrialTracker {
         }
 
         let confirmation = state.spec()?.cluster.confirmation?;
+        self.pause.record(&problems, confirmation, cx.now);
         let is_stable =
             self.healthy_period.is_some_and(|period| cx.now >= period.started_at + confirmation.healthy_duration);
         let is_confirmed_by_health = match trial {
@@ -120,8 +124,16 @@ impl TrialTracker {
         if awaits_turn && halt.is_none() && state.symptoms().next().is_none() {
             return None;
         }
-        let reason =
-            halt.map(ToString::to_string).or_else(|| trial_failure_reason(*confirmed_by, &problems, health))?;
+        let reason = match halt {
+            Some(halt) => reason_with_failure(halt.to_string(), last_failure(state, &halt.resource)),
+            None if problems.keys().any(|name| self.pause.is_overdue(name, confirmation, cx.now)) => {
+                describe_problems(state, &problems)
+            }
+            None if *confirmed_by == ConfirmedBy::Operator => "nobody confirmed it in time".to_owned(),
+            // The cluster is healthy but not yet for long enough, or the cause of its problems is elsewhere.
+            None if health.is_plan_idle || self.pause.is_paused() => return None,
+            None => "not healthy in time: some actions are still pending".to_owned(),
+        };
         match state.last_good_spec() {
             Some(spec) if !is_rollback && !planted(Planted::RollbackUnchecked) => {
                 self.roll_back(cx, spec, revision, reason)
@@ -150,8 +162,12 @@ impl TrialTracker {
             return None;
         }
         let leader = cx.incarnation().clone();
-        let proposal =
-            TargetProposal { spec, waived: WaivedChecks::default(), proposer: Some(cx.node()), now_ms: state.now_ms };
+        let proposal = TargetProposal {
+            spec,
+            waived: WaivedChecks::default().for_rollback(),
+            proposer: Some(cx.node()),
+            now_ms: state.now_ms,
+        };
         match plan::check_target(proposal, state) {
             Ok(()) => Some(Command::TrialOverdue { leader, revision, reason }),
             Err(refusal) if state.has(Feature::RollbackChecks) && !refusal.is_transient() => {
@@ -172,28 +188,23 @@ fn is_update_paused_by_maintenance(state: &State, resource: &ResourceId) -> bool
     spec.clone_with_update_of(resource).is_some_and(|clone| !state.turns_paused_by_maintenance(spec, clone).is_empty())
 }
 
-/// The reason for which a trial fails after its deadline. Returns `None` if the cluster is healthy now, but not yet for
-/// long enough. The trial then continues.
-fn trial_failure_reason(
-    confirmed_by: ConfirmedBy,
-    problems: &BTreeMap<ResourceId, String>,
-    health: &ClusterHealth<'_>,
-) -> Option<String> {
-    if !problems.is_empty() {
-        return Some(format!("not healthy in time ({})", summarize_problems(problems)));
+/// The resources with a recorded failure come first, because the others may only wait for them.
+fn describe_problems(state: &State, problems: &Problems) -> String {
+    let (mut causes, mut effects, mut first_failure) = (Vec::new(), Vec::new(), None);
+    for (name, problem) in problems {
+        let Some(text) = problem.text() else { continue };
+        match last_failure(state, name) {
+            Some(failure) => {
+                causes.push(format!("{name}: {text}"));
+                first_failure.get_or_insert(failure);
+            }
+            None => effects.push(format!("{name}: {text}")),
+        }
     }
-    match confirmed_by {
-        ConfirmedBy::Operator => Some("nobody confirmed it in time".to_owned()),
-        ConfirmedBy::Health if health.is_plan_idle => None,
-        ConfirmedBy::Health => Some("not healthy in time: some actions are still pending".to_owned()),
+    let mut texts = [causes, effects].concat();
+    if texts.len() > MAX_PROBLEMS_SHOWN {
+        let hidden_count = texts.split_off(MAX_PROBLEMS_SHOWN).len();
+        texts.push(format!("and {hidden_count} more"));
     }
-}
-
-fn summarize_problems(problems: &BTreeMap<ResourceId, String>) -> String {
-    let mut problem_texts: Vec<String> =
-        problems.iter().take(MAX_PROBLEMS_SHOWN).map(|(name, reason)| format!("{name}: {reason}")).collect();
-    if problems.len() > MAX_PROBLEMS_SHOWN {
-        problem_texts.push(format!("and {} more", problems.len() - MAX_PROBLEMS_SHOWN));
-    }
-    problem_texts.join("; ")
+    reason_with_failure(format!("not healthy in time ({})", texts.join("; ")), first_failure)
 }

@@ -3,8 +3,11 @@
 //! Many services answer some requests with errors at all times. So a new version is compared with the previous one.
 
 use hafen_model::{LogIndex, ResourceId, ServerStatistics};
-use hafen_state::{ClaimKey, Symptom, SymptomKind};
+use hafen_state::{ClaimKey, State, Symptom, SymptomKind};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// After this many rounds, the log has the results that other nodes got for the previous version at the same time.
+const ROUNDS_FOR_EXCUSE: u32 = 3;
 
 /// HAProxy may need one more interval to notice an instance that has just started.
 const SAMPLES_UNTIL_DOWN: u32 = 3;
@@ -29,6 +32,23 @@ pub struct FailedCheck {
     /// The `failures` of the check.
     pub max_failures: u32,
     pub has_run: bool,
+    /// The previous version fails the check too.
+    pub is_excused: bool,
+}
+
+impl FailedCheck {
+    /// `failures` is that of the check.
+    pub fn new(state: &State, key: &ClaimKey, since: LogIndex, failures: u32, has_run: bool) -> Self {
+        let resource = &key.instance.resource;
+        let has_previous_version = !state.previous_version_instances(resource).is_empty();
+        Self {
+            key: key.clone(),
+            since,
+            max_failures: if has_previous_version { failures.max(ROUNDS_FOR_EXCUSE) } else { failures },
+            has_run,
+            is_excused: has_run && state.is_previous_version_failing(resource),
+        }
+    }
 }
 
 /// What the HAProxy that serves the clients of a Balancer says about a backend.
@@ -41,7 +61,7 @@ pub struct BackendSample {
     pub statistics: ServerStatistics,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct SymptomDetector {
     check_failures: BTreeMap<(ClaimKey, LogIndex), u32>,
     backends: BTreeMap<(ResourceId, ClaimKey, Option<LogIndex>), BackendRecord>,
@@ -49,7 +69,7 @@ pub struct SymptomDetector {
     baselines: BTreeMap<(ResourceId, ResourceId), RequestCounts>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct BackendRecord {
     /// HAProxy's counters at the last sample.
     totals: Option<RequestCounts>,
@@ -130,9 +150,10 @@ impl SymptomDetector {
     fn judge_checks(&mut self, failed_checks: Vec<FailedCheck>) -> BTreeSet<Symptom> {
         let previous_failures = std::mem::take(&mut self.check_failures);
         let mut symptoms = BTreeSet::new();
-        for FailedCheck { key, since, max_failures, has_run } in failed_checks {
+        for FailedCheck { key, since, max_failures, has_run, is_excused } in failed_checks {
             let id = (key.clone(), since);
-            let failures = previous_failures.get(&id).unwrap_or(&0) + 1;
+            // The count begins again afterwards, because the two versions do not recover at the same moment.
+            let failures = if is_excused { 0 } else { previous_failures.get(&id).unwrap_or(&0) + 1 };
             self.check_failures.insert(id, failures);
             let kind = if failures < max_failures {
                 SymptomKind::CheckFailed
@@ -151,16 +172,22 @@ impl SymptomDetector {
         samples.sort_by_key(|sample| sample.since);
         let mut previous_records = std::mem::take(&mut self.backends);
         let mut symptoms = Vec::new();
+        let mut is_previous_version_down = BTreeMap::new();
         for BackendSample { balancer, key, since, statistics } in samples {
-            let baseline = self.baselines.entry((balancer.clone(), key.instance.resource.clone())).or_default();
+            let service = (balancer.clone(), key.instance.resource.clone());
+            let baseline = self.baselines.entry(service.clone()).or_default();
             let id = (balancer, key.clone(), since);
             let record = previous_records.remove(&id).unwrap_or_default();
             let record = self.backends.entry(id).or_insert(record);
             record.record(&statistics);
             let Some(since) = since else {
                 baseline.add(record.new, BASELINE_REQUESTS / (BASELINE_REQUESTS + record.new.requests));
+                *is_previous_version_down.entry(service).or_insert(true) &= !statistics.is_up;
                 continue;
             };
+            if is_previous_version_down.get(&service) == Some(&true) {
+                record.samples_down = record.samples_down.min(1);
+            }
             if let Some(kind) = record.judge(statistics.sessions, baseline.error_share()) {
                 symptoms.push(Symptom { key, since, kind });
             }
@@ -255,11 +282,45 @@ mod tests {
     }
 
     #[test]
+    fn a_check_that_the_previous_version_fails_too_halts_nothing() {
+        let mut detector = SymptomDetector::default();
+        let kinds = [false, true, true, true, false, false].map(|is_excused| {
+            let check = FailedCheck { key: key(), since: LogIndex(1), max_failures: 2, has_run: true, is_excused };
+            detector.detect(vec![check], Vec::new()).first().unwrap().kind
+        });
+        assert_eq!(kinds, [CheckFailed, CheckFailed, CheckFailed, CheckFailed, CheckFailed, CheckKeepsFailing]);
+    }
+
+    #[test]
+    fn a_backend_is_excused_only_while_all_backends_of_the_previous_version_are_down() {
+        for (is_other_up, expected) in [(false, CheckFailed), (true, BackendDown)] {
+            let mut detector = SymptomDetector::default();
+            let mut symptoms = BTreeSet::new();
+            for _ in 0..5 {
+                let backends = [("n1", Some(LogIndex(1)), false), ("n2", None, false), ("n3", None, is_other_up)];
+                let samples = backends.map(|(node, since, is_up)| BackendSample {
+                    balancer: "shop".into(),
+                    key: ClaimKey { node: node.into(), ..key() },
+                    since,
+                    statistics: ServerStatistics { is_up, ..ServerStatistics::default() },
+                });
+                symptoms = detector.detect(Vec::new(), samples.into());
+            }
+            assert_eq!(symptoms.first().unwrap().kind, expected);
+        }
+    }
+
+    #[test]
     fn only_failed_checks_in_a_row_add_up() {
         let mut detector = SymptomDetector::default();
         let kinds = [true, false, true, true].map(|has_failed| {
-            let check =
-                has_failed.then(|| FailedCheck { key: key(), since: LogIndex(1), max_failures: 2, has_run: true });
+            let check = has_failed.then(|| FailedCheck {
+                key: key(),
+                since: LogIndex(1),
+                max_failures: 2,
+                has_run: true,
+                is_excused: false,
+            });
             detector.detect(Vec::from_iter(check), Vec::new()).first().map(|symptom| symptom.kind)
         });
         assert_eq!(kinds, [Some(CheckFailed), None, Some(CheckFailed), Some(CheckKeepsFailing)]);

@@ -12,6 +12,7 @@ mod convergence;
 mod evidence;
 mod failed_stops;
 mod fenced_boots;
+mod findings;
 mod leader;
 mod limits;
 mod log;
@@ -24,6 +25,8 @@ mod start_parameters;
 #[cfg(test)]
 mod tests;
 mod trial;
+
+pub use findings::Finding;
 
 use super::world::Sim;
 use crate::world::agents::{ServiceId, instance_service_id};

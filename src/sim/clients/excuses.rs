@@ -464,6 +464,7 @@ impl Sim {
         self.is_host_healthy(host)
             && self.can_run_agents(host)
             && !self.lacks_cable(host, name)
+            && !self.is_dependency_away(name)
             && !machine.permanent_action_faults.iter().any(is_broken)
     }
 }

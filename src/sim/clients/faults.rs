@@ -62,16 +62,15 @@ impl Fault {
             | Self::LeaderStepsDown
             | Self::SlowDevices { .. }
             | Self::ReplicasLag { .. }
-            | Self::DependencyAway { .. }
             | Self::Upgrade { .. }
             | Self::DeviceMisbehaves { behavior: SimulatedBehavior::Fails, .. }
             | Self::SlowDisks { write_ms: ..=MAX_WRITE_MS, .. }
             | Self::SlowLinks { extra_delay_ms: ..=MAX_EXTRA_DELAY_MS, .. } => Reach::Nothing,
             Self::CablePulled { host, .. } | Self::LeaveRequested { host } => Reach::Host(*host),
             Self::AgentsUnavailable { host_mask, .. } if host_mask.count_ones() <= 1 => Reach::Nothing,
-            Self::ServiceDies { resource } | Self::BrokenAgent { resource, fails_all_actions: false, .. } => {
-                Reach::Service(resource)
-            }
+            Self::ServiceDies { resource }
+            | Self::DependencyAway { resource, .. }
+            | Self::BrokenAgent { resource, fails_all_actions: false, .. } => Reach::Service(resource),
             Self::Request(_)
             | Self::Commit(_)
             | Self::Revert

@@ -6,11 +6,12 @@
 
 mod excuses;
 mod faults;
+mod reports;
 
 pub use excuses::MAX_UNNOTICED_LAG_MS;
 pub use faults::HICCUP_MS;
 
-use crate::known_violations::Finding;
+use crate::check::Finding;
 use crate::world::agents::{MISTYPED_PARAMETER, ServiceId, instance_service_id, resource_service_id};
 use crate::world::{HEARTBEAT_INTERVAL_MS, Sim, SimEvent};
 use excuses::Excuse;
@@ -36,6 +37,7 @@ const ADDRESSES: [&str; 4] = ["web", "db", "mail", "vip"];
 pub struct SimClients {
     pub is_watching: bool,
     is_bad_commit_confirmed: bool,
+    reports: reports::Reports,
     services: BTreeMap<ServiceId, WatchedService>,
     hosts: BTreeMap<usize, WatchedHost>,
 }
@@ -45,6 +47,7 @@ struct WatchedService {
     /// The host that gave the last answer. None if there has been none.
     host: Option<usize>,
     is_answering: bool,
+    answered_at_ms: u64,
     /// When it last answered, or had an excuse not to.
     justified_at_ms: u64,
     /// When it was last seen down, after an answer.
@@ -54,7 +57,7 @@ struct WatchedService {
     /// The stop or demotion that ends it was judged when it began.
     is_stopping: bool,
     excuse: Option<Excuse>,
-    /// Its outage is a known violation.
+    /// Its outage was reported.
     is_reported: bool,
 }
 
@@ -107,6 +110,7 @@ impl Sim {
             let service = self.watch_service(&spec, name, previous);
             self.clients.services.insert(id, service);
         }
+        self.check_reports(&spec);
     }
 
     fn watch_host(&mut self, host: usize) {
@@ -175,6 +179,7 @@ impl Sim {
             return WatchedService {
                 host: Some(host),
                 is_answering: true,
+                answered_at_ms: self.now_ms,
                 justified_at_ms: self.now_ms,
                 failed_at_ms: service.failed_at_ms,
                 is_stopping,

@@ -1,9 +1,9 @@
 //! Checks the answer to a request. If it is accepted, the cluster does what was printed. If it is refused, that is
 //! necessary, and ends when its advice is followed.
 
+use crate::check::Finding;
 use crate::check::Violation;
 use crate::faults::Fault;
-use crate::known_violations::Finding;
 use crate::operator::{Accepted, Force, Refused, Request, has_mistyped_parameter};
 use crate::world::Sim;
 use hafen_model::{NodeId, ResourceId, Role, Spec};
@@ -52,7 +52,8 @@ impl Sim {
             return Vec::from_iter((!has_mistyped_parameter(&self.spec)).then_some(Finding::GoodCommitRolledBack));
         }
         let planned = planned_interruptions(accepted.plan(before));
-        let is_excused = self.needs_node_without_agents(&accepted.wait_for, &planned, next_spec);
+        let is_excused = self.needs_node_without_agents(&accepted.wait_for, &planned, next_spec)
+            || planned.iter().any(|(resource, _)| self.is_dependency_away(resource));
         let mut findings = Vec::new();
         if !is_excused && !self.has_reached(&accepted.wait_for, next_spec) {
             findings.push(Finding::GoalMissed { goal: format!("{:?}", accepted.wait_for) });

@@ -1,32 +1,46 @@
-//! Tests that the crossing is complete, and that each known violation still occurs.
+//! Tests that the crossing is complete, and the cases of it that have failed before.
 
 use super::*;
-use crate::KnownViolation;
 use crate::operator::{ManifestEdit, Request};
 use hafen_operator::types::Operation;
 use std::collections::BTreeSet;
 
-#[test]
-fn every_known_violation_still_occurs() {
+#[track_caller]
+fn assert_cases_pass(cases: &[&str]) {
     let mut runner = CaseRunner::default();
-    for (known, example) in KnownViolation::EXAMPLES {
-        let stats = runner.run(&example.parse().unwrap()).unwrap_or_else(|violation| panic!("{example}: {violation}"));
-        assert!(stats.known_violations.contains(known), "{known:?} is fixed, so delete it: {example}");
+    for case in cases {
+        runner.run(&case.parse().unwrap()).unwrap_or_else(|violation| panic!("{case}: {violation}"));
     }
 }
 
 #[test]
+fn a_good_commit_is_not_blamed_for_a_lost_node_or_a_dependency() {
+    assert_cases_pass(&[
+        "five nodes; n2 dies with its devices; add a service",
+        "five nodes; n2 cannot run agents; change the clone",
+        "pair; n1 cannot run agents; change the database",
+        "five nodes; what the clone uses is away; change the clone",
+    ]);
+}
+
+#[test]
+fn a_bad_commit_is_not_confirmed_while_its_service_waits() {
+    assert_cases_pass(&["five nodes; n2 dies with its devices; mistype db"]);
+}
+
+#[test]
+fn a_change_window_prevents_no_rollback() {
+    assert_cases_pass(&["five nodes; no fault; mistype web outside a change window"]);
+}
+
+#[test]
 fn a_failure_whose_cause_is_gone_refuses_no_move() {
-    let case = "three nodes; web has failed everywhere for a while; move web";
-    let stats = CaseRunner::default().run(&case.parse().unwrap()).unwrap_or_else(|violation| panic!("{violation}"));
-    assert!(stats.known_violations.is_empty(), "{:?}", stats.known_violations);
+    assert_cases_pass(&["three nodes; web has failed everywhere for a while; move web"]);
 }
 
 #[test]
 fn a_restarted_daemon_of_a_rebooted_node_costs_no_quorum() {
-    let case = "three nodes; reboot n2; n3 dies; restart the daemon of n2";
-    let stats = CaseRunner::default().run(&case.parse().unwrap()).unwrap_or_else(|violation| panic!("{violation}"));
-    assert_eq!(stats.known_violations, BTreeSet::new());
+    assert_cases_pass(&["three nodes; reboot n2; n3 dies; restart the daemon of n2"]);
 }
 
 #[test]
@@ -45,11 +59,7 @@ fn routine_work_beside_a_dead_node_takes_nothing_down() {
         "five nodes; n2 dies with its devices; change the clone",
         "witness; maintenance of front on; n2 dies with its devices; maintenance of front off",
     ];
-    let mut runner = CaseRunner::default();
-    for case in cases {
-        let stats = runner.run(&case.parse().unwrap()).unwrap_or_else(|violation| panic!("{case}: {violation}"));
-        assert!(stats.known_violations.is_empty(), "{case}");
-    }
+    assert_cases_pass(&cases);
 }
 
 #[test]

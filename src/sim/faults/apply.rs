@@ -194,7 +194,7 @@ impl Sim {
                 _ = self.set_override(OverrideScope::Resource(name), OverrideKind::Move { to: destination_node });
             }
             Fault::Request(request) => _ = self.request(&request),
-            // `symptoms_on` looks for it.
+            // `verification_events` looks for it.
             Fault::DependencyAway { .. } => {}
             Fault::NodeDies { host, duration_ms } => {
                 self.power_off_permanently(host);

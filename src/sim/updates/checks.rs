@@ -4,6 +4,7 @@
 //! Only clones that run on every node are checked, because there an instance can return only on its own node.
 
 use crate::check::Invariant;
+use crate::faults::Fault;
 use crate::world::Sim;
 use hafen_model::{ActionKind, ExecStatus, NodeId, ResourceId, UpdatePolicy};
 use hafen_state::{Claim, ClaimKey, Command, OverrideKind, Phase, State};
@@ -42,6 +43,11 @@ impl Sim {
                         && turns.open.contains(&(resource.clone(), report.key.node.clone()))
                     {
                         turns.failed.insert(resource.clone());
+                    } else if report.status == ExecStatus::Exited(0)
+                        && self.faults.iter().any(|it| matches!(it.fault, Fault::DependencyAway { .. }))
+                    {
+                        // The update may continue once the failed instance runs.
+                        turns.failed.remove(resource);
                     }
                 }
                 Command::ClearFailures { .. } => turns.failed.clear(),

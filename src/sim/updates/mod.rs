@@ -1,7 +1,7 @@
 //! Rolling updates in the simulated world: their health checks, and what must hold in them.
 
 mod checks;
-mod symptoms;
+pub mod symptoms;
 #[cfg(test)]
 mod tests;
 

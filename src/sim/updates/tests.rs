@@ -8,7 +8,7 @@ use crate::world::agents::SimulatedBehavior;
 use hafen_model::{ActionKind, CommitConfirmation, ConfirmedBy, Spec, UpdatePolicy};
 use hafen_reconcile::NodeEvent;
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{OverrideKind, OverrideScope, Phase, Symptom, SymptomKind};
+use hafen_state::{OverrideKind, OverrideScope, Phase, Symptom, SymptomKind, UpdateHaltCause};
 use std::time::Duration;
 
 /// A clone with `update` that runs on n1 to n3.
@@ -168,4 +168,29 @@ fn an_unrelated_push_during_a_start_does_not_excuse_the_new_version() {
     sim.inject_fault(Fault::ParameterChangePushed { resource: "other".into() });
     run_until_condition(&mut sim, |sim| sim.newest_state().target != first_target);
     assert_eq!(sim.newest_state().rollout.excused(), Some(&[].into()));
+}
+
+#[test]
+fn an_update_whose_start_fails_for_a_dependency_continues_when_that_is_back() {
+    let mut sim = running_clone(confirmation(20, 1));
+    run_until_condition(&mut sim, |sim| is_confirmed(sim));
+    sim.inject_fault(Fault::DependencyAway { resource: "api".into(), duration_ms: 60_000 });
+    run_for(&mut sim, 3_000);
+    push_new_version(&mut sim);
+    run_for(&mut sim, 50_000);
+    assert_eq!(sim.newest_state().update_halt(&"apis".into()).unwrap().cause, UpdateHaltCause::BothVersionsFail);
+    run_until_condition(&mut sim, |sim| is_confirmed(sim) && sim.newest_state().updates.is_empty());
+    assert_eq!(sim.newest_state().rollout.rolled_back, []);
+}
+
+#[test]
+fn a_version_that_fails_together_with_the_previous_one_twice_is_rolled_back() {
+    let mut sim = running_clone(confirmation(20, 1));
+    run_until_condition(&mut sim, |sim| is_confirmed(sim));
+    sim.inject_fault(Fault::DependencyAway { resource: "api".into(), duration_ms: 10_000 });
+    run_for(&mut sim, 3_000);
+    push_new_version(&mut sim);
+    run_until_condition(&mut sim, |sim| sim.newest_state().updates.values().any(|update| update.was_excused));
+    sim.inject_fault(Fault::DependencyAway { resource: "api".into(), duration_ms: 60_000 });
+    run_until_condition(&mut sim, |sim| !sim.newest_state().rollout.rolled_back.is_empty());
 }

@@ -242,7 +242,9 @@ impl Sim {
             .remove(&fault_key)
             .or(self.hosts[host].permanent_action_faults.get(&fault_key).copied());
         let mut behavior = behavior.unwrap_or(SimulatedBehavior::Works);
-        if request.kind == ActionKind::Start && request.definition.resource.params.contains_key(MISTYPED_PARAMETER) {
+        let cannot_start = request.definition.resource.params.contains_key(MISTYPED_PARAMETER)
+            || self.is_dependency_away(&request.instance.resource);
+        if request.kind == ActionKind::Start && cannot_start {
             behavior = SimulatedBehavior::Fails;
         }
         let installed_files = if self.hosts[host].agent_exec_fails_until_ms > self.now_ms {

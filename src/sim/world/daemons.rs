@@ -3,6 +3,7 @@
 use super::agents::instance_service_id;
 use super::{Sim, SimEvent};
 use crate::check::{Invariant, RateCounter};
+use crate::updates::symptoms::Verifier;
 use hafen_heartbeat::contacts::HeartbeatTable;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, InstanceId};
@@ -34,6 +35,7 @@ pub struct SimDaemon {
     pub started_at_ms: u64,
     pub watched_instances: BTreeSet<InstanceId>,
     pub is_log_paused: bool,
+    pub verifier: Verifier,
     wake_up_counter: RateCounter,
 }
 
@@ -114,6 +116,7 @@ impl Sim {
         }
         let state_index = machine.applied_index;
         machine.daemon = Some(SimDaemon {
+            verifier: Verifier::default(),
             id: daemon_id,
             node,
             incarnation,

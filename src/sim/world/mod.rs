@@ -21,7 +21,6 @@ pub use trace::{TraceLevel, TraceLine};
 
 use super::check::{Invariant, InvariantChecker, Violation};
 use super::faults::Fault;
-use super::known_violations::KnownViolation;
 use super::pair::SimPair;
 use super::rng::Rng;
 use super::schedule::{PlannedFault, Schedule};
@@ -32,7 +31,7 @@ use hafen_plan::{self as plan, Graph};
 use hafen_state::{AdmittedNode, Command, State};
 use log::SimLog;
 use machines::SimHost;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The wall-clock time at the start of a simulation, in ms.
@@ -69,7 +68,6 @@ pub struct RunStats {
     pub reload_count: u64,
     /// The number of live migrations.
     pub migration_count: u64,
-    pub known_violations: BTreeSet<KnownViolation>,
 }
 
 /// One simulated cluster.

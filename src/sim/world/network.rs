@@ -144,7 +144,7 @@ impl Sim {
                 events.extend(self.leadership_confirmation(host));
             }
             events.extend(self.voters_event(host));
-            events.extend(self.symptoms_on(host).map(NodeEvent::Symptoms));
+            events.extend(self.verification_events(host));
             self.step_daemon(host, events);
         }
         self.check_isolated_hosts();

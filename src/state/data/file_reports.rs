@@ -6,8 +6,8 @@
 use crate::apply::ApplyContext;
 use crate::{AssignedPlacement, Claim, ClaimKey, EventKind, Feature, OverrideScope, Phase, Refusal, State};
 use hafen_model::{
-    Digest, Epoch, FileSetId, FileStatus, Incarnation, InstanceId, LogIndex, MonitorResult, NodeId, ResourceId, Role,
-    ServicePlacements, Spec,
+    ActionKind, Digest, Epoch, FileSetId, FileStatus, Incarnation, InstanceId, LogIndex, MonitorResult, NodeId,
+    ResourceId, Role, ServicePlacements, Spec,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -80,6 +80,8 @@ pub struct OutOfDateFileSet<'a> {
     pub status: Option<&'a FileStatus>,
     /// Whether the files are in use on the node.
     pub in_use: bool,
+    /// What a monitor has found on the node since the commit. The node restores the files later, and has forgotten it.
+    pub monitor_failure: Option<&'a str>,
 }
 
 impl OutOfDateFileSet<'_> {
@@ -113,7 +115,10 @@ impl OutOfDateFileSet<'_> {
             Some(FileStatus::OnTrial) => format!("new config applied on {node}; watching {name} for failures"),
             Some(FileStatus::Waiting(dependency)) => format!("{update} is waiting for {dependency} to start"),
             Some(FileStatus::Unfit(reason)) => format!("{config} cannot be applied: {reason}"),
-            Some(FileStatus::Refused(reason)) => format!("{update} failed and was rolled back: {reason}"),
+            Some(FileStatus::Refused(reason)) => match self.monitor_failure {
+                Some(failure) => format!("{update} failed and was rolled back: {reason}: {failure}"),
+                None => format!("{update} failed and was rolled back: {reason}"),
+            },
             Some(FileStatus::Edited(path)) => format!("{config} differs from git: {path} was edited by hand"),
         }
     }
@@ -170,7 +175,13 @@ impl State {
         });
         if has_changed && !matches!(file_report.status, FileStatus::Ready | FileStatus::Deferred | FileStatus::OnTrial)
         {
-            let out_of_date_set = OutOfDateFileSet { file_set, node, status: Some(&file_report.status), in_use: true };
+            let out_of_date_set = OutOfDateFileSet {
+                file_set,
+                node,
+                status: Some(&file_report.status),
+                in_use: true,
+                monitor_failure: None,
+            };
             ctx.emit_event(EventKind::Files, Some(node), None, out_of_date_set.to_string());
         }
         if !file_report.note.is_empty()
@@ -436,7 +447,18 @@ impl State {
             return None;
         }
         let in_use = file_set.resource().is_none() || claim.is_some();
-        Some(OutOfDateFileSet { file_set, node, status, in_use })
+        let is_refused = matches!(status, Some(FileStatus::Refused(_)));
+        let monitor_failure = if is_refused { self.monitor_failure_since_commit(file_set, node) } else { None };
+        Some(OutOfDateFileSet { file_set, node, status, in_use, monitor_failure })
+    }
+
+    fn monitor_failure_since_commit(&self, file_set: &FileSetId, node: &NodeId) -> Option<&str> {
+        let (resource, target) = (file_set.resource()?, self.target.as_ref()?);
+        let (_, record) =
+            self.history.iter().find(|(key, _)| key.instance.resource == *resource && key.node == *node)?;
+        let is_of_monitor = record.last_failure.starts_with(&format!("{} ", ActionKind::Monitor));
+        (is_of_monitor && record.last_failure_ms >= target.accepted_ms)
+            .then(|| record.last_failure.trim_end_matches([':', ' ']))
     }
 
     /// The nodes on which each resource is placed, in the form that file templates use.

@@ -117,7 +117,8 @@ impl State {
         if let Some(rolled_back_commit) =
             self.rollout.rolled_back.iter().find(|rolled_back_commit| rolled_back_commit.revision == *previous_revision)
         {
-            let text = format!("rolled back to {}: {}", current_revision.short(), rolled_back_commit.reason);
+            let reason = super::rollout::reason_without_failure(&rolled_back_commit.reason);
+            let text = format!("rolled back to {}: {reason}", current_revision.short());
             self.set_commit_status(ctx, previous_revision, CommitState::Failure, &text);
         } else if status.state == CommitState::Pending {
             let text = format!("replaced by {} before the cluster was healthy", current_revision.short());

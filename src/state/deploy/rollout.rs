@@ -20,8 +20,11 @@
 use super::target::AcceptedTarget;
 use crate::apply::ApplyContext;
 use crate::storage::sections::JsonSections;
-use crate::{AlarmCause, EventKind, Feature, Override, OverrideKind, Refusal, State, Target};
-use hafen_model::{ConfirmedBy, Digest, Incarnation, ResourceId, Revision, Spec, TargetRole};
+use crate::{
+    AlarmCause, BalancerFaults, DownCause, EventKind, Feature, Override, OverrideKind, Refusal, ServiceCondition,
+    State, Target,
+};
+use hafen_model::{ConfirmedBy, Dependencies, Digest, Incarnation, Location, ResourceId, Revision, Spec, TargetRole};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -176,6 +179,25 @@ pub fn semantic_digest(spec: &Spec) -> Digest {
     Digest::of(&bytes)
 }
 
+fn locations_of<'a>(spec: &'a Spec, resource: &ResourceId) -> Vec<&'a Location> {
+    spec.locations.values().filter(|location| spec.primitives_of(&location.resource).contains(&resource)).collect()
+}
+
+/// In the reason for which a trial has failed, what follows this may quote a program.
+const FAILURE_SEPARATOR: &str = "; last failure: ";
+
+pub fn reason_with_failure(summary: String, failure: Option<String>) -> String {
+    match failure {
+        Some(failure) => format!("{summary}{FAILURE_SEPARATOR}{failure}"),
+        None => summary,
+    }
+}
+
+/// For a forge, where more people may read it than may read the output of programs.
+pub fn reason_without_failure(reason: &str) -> &str {
+    reason.split_once(FAILURE_SEPARATOR).map_or(reason, |(summary, _)| summary)
+}
+
 impl State {
     /// The commit to which `main` in git points.
     pub fn git_tip(&self) -> Option<&Revision> {
@@ -192,6 +214,15 @@ impl State {
             let is_running = self.has_claims(name) && self.claims_of(name).all(|(_, claim)| claim.is_running());
             if resource.target_role != TargetRole::Stopped && !is_running {
                 unhealthy_names.insert(name.clone());
+            }
+        }
+        if self.has(Feature::TrialsAskClients) {
+            for (name, condition) in self.service_conditions(spec, &BalancerFaults::new(), self.now_ms) {
+                if !matches!(condition, ServiceCondition::Serving | ServiceCondition::Down(DownCause::TargetRole))
+                    || self.is_check_failing_wherever_it_runs(name)
+                {
+                    unhealthy_names.insert(name.clone());
+                }
             }
         }
         for out_of_date_set in self.out_of_date_file_sets() {
@@ -261,7 +292,8 @@ impl State {
     fn has_unconfirmed_version(&self, spec: &Spec, resource: &ResourceId) -> bool {
         self.has(Feature::VerifiedTurns)
             && spec.cluster.confirmation.is_some()
-            && self.last_good_spec().is_some_and(|last_good| !spec.runs_resource_identically(last_good, resource))
+            && (self.last_good_spec().is_some_and(|last_good| !spec.runs_resource_identically(last_good, resource))
+                || self.has(Feature::TrialsAskClients) && self.is_affected_by(spec, resource))
     }
 
     /// Sets the deadline of the trial from the cluster's shared clock, if `deadline_pending` asks for that.
@@ -292,10 +324,10 @@ impl State {
         }
     }
 
-    /// Lets the deadline of the trial pass now, so that the leader rolls back. Returns whether there is a trial.
-    pub(super) fn end_trial_early(&mut self) -> bool {
+    /// Lets the deadline of the trial pass after `delay_ms`, so that the leader rolls back. Returns whether there is a trial.
+    pub(super) fn end_trial_early(&mut self, delay_ms: u64) -> bool {
         let Trial::On { until_ms, .. } = &mut self.rollout.trial else { return false };
-        *until_ms = self.now_ms;
+        *until_ms = self.now_ms + delay_ms;
         self.rollout.deadline_pending = false;
         true
     }
@@ -306,6 +338,24 @@ impl State {
         if self.has(Feature::RollbackChecks) && is_new {
             self.rollout.found_running.insert(resource.clone());
         }
+    }
+
+    /// Whether the last good target has this resource with other settings, so that a rollback would restore them.
+    pub fn would_rollback_restore(&self, resource: &ResourceId) -> bool {
+        let (Some(spec), Some(last_good)) = (self.spec(), self.last_good_spec()) else { return false };
+        last_good.resources.contains_key(resource) && !spec.runs_resource_identically(last_good, resource)
+    }
+
+    /// Whether `spec` differs from the last good one in how or where this resource runs, or one that it needs or that
+    /// needs it.
+    pub fn is_affected_by(&self, spec: &Spec, resource: &ResourceId) -> bool {
+        let Some(last_good) = self.last_good_spec() else { return false };
+        let dependencies = Dependencies::of(spec);
+        let tied = dependencies.prerequisites_of(resource).into_iter().chain(dependencies.dependants_of([resource]));
+        tied.chain([resource]).any(|name| {
+            !spec.runs_resource_identically(last_good, name)
+                || locations_of(spec, name) != locations_of(last_good, name)
+        }) || dependencies.prerequisites_of(resource) != Dependencies::of(last_good).prerequisites_of(resource)
     }
 
     /// The spec to which a rollback would return.

@@ -3,7 +3,7 @@
 //! A symptom keeps a commit from being confirmed and a turn from ending. It never stops an instance.
 
 use super::rollout::Trial;
-use crate::{Claim, ClaimKey, State};
+use crate::{Claim, ClaimKey, Feature, State};
 use hafen_model::{LogIndex, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -73,6 +73,53 @@ impl State {
         let observations = self.observations.iter().filter(|(observer, _)| self.is_online(observer));
         let symptoms = observations.flat_map(|(_, observations)| &observations.symptoms);
         symptoms.filter(|symptom| self.verification_start(&symptom.key) == Some(symptom.since))
+    }
+
+    /// The instances that still run the version before a commit under verification, if that has kept their health check.
+    pub fn previous_version_instances<'a>(&'a self, resource: &'a ResourceId) -> Vec<&'a ClaimKey> {
+        let (Some(spec), Some(last_good_spec)) = (self.spec(), self.last_good_spec()) else { return Vec::new() };
+        if !self.has_verifications() || spec.files.health_check(resource) != last_good_spec.files.health_check(resource)
+        {
+            return Vec::new();
+        }
+        let mut keys = Vec::new();
+        for (key, claim) in self.claims_of(resource) {
+            if claim.is_running_and_idle() && self.is_online(&key.node) && self.is_outdated(spec, key, claim) {
+                keys.push(key);
+            }
+        }
+        keys
+    }
+
+    /// Whether an instance is checked between its monitors, although it does not run a new version. It may be the
+    /// previous version of an update, or need a service that the commit has changed.
+    pub fn is_checked_for_comparison(&self, key: &ClaimKey) -> bool {
+        let (Some(spec), Some(claim)) = (self.spec(), self.claims.get(key)) else { return false };
+        let resource = &key.instance.resource;
+        let is_unchanged_beside_trial = self.has(Feature::TrialsAskClients)
+            && matches!(self.rollout.trial, Trial::On { .. })
+            && self.runs_newest_version(spec, key, claim)
+            && spec.external_check(resource).is_none()
+            && self.verification_start(key).is_none();
+        is_unchanged_beside_trial || self.previous_version_instances(resource).contains(&key)
+    }
+
+    pub fn is_check_failing_wherever_it_runs(&self, resource: &ResourceId) -> bool {
+        let mut nodes = self.serving_nodes(resource).peekable();
+        nodes.peek().is_some() && nodes.all(|node| self.is_check_failing(resource, node))
+    }
+
+    /// Whether the previous version fails the same health check now, so that a failure says nothing about the new one.
+    pub fn is_previous_version_failing(&self, resource: &ResourceId) -> bool {
+        let keys = self.previous_version_instances(resource);
+        !keys.is_empty() && keys.iter().all(|key| self.is_check_failing(resource, &key.node))
+    }
+
+    /// Whether the previous version fails too, and the commit has changed nothing else that both versions may lack.
+    pub fn is_excused_by_previous_version(&self, resource: &ResourceId) -> bool {
+        let (Some(spec), Some(last_good)) = (self.spec(), self.last_good_spec()) else { return false };
+        let mut others = last_good.resources.keys().chain(spec.resources.keys()).filter(|name| *name != resource);
+        self.is_previous_version_failing(resource) && others.all(|name| spec.runs_resource_identically(last_good, name))
     }
 
     pub(crate) fn worst_symptom(&self, key: &ClaimKey) -> Option<SymptomKind> {

@@ -8,7 +8,6 @@ use super::case::{Case, Extra, Setup};
 use super::clients::Clients;
 use super::event::{Event, Service, node_name};
 use super::faults::Faults;
-use super::known;
 use super::manifests;
 use super::model::{Definition, Locations, Model};
 use super::operator::{Operator, Patience};
@@ -164,8 +163,7 @@ impl<'c> Episode<'c> {
         let first_new = self.violations.len();
         for finding in findings {
             self.is_beyond_repair |= finding.check().is_about_safety();
-            let known = known::recognize(&finding, &self.model);
-            let violation = Violation { event_number: self.events.len(), event, finding, known };
+            let violation = Violation { event_number: self.events.len(), event, finding };
             self.lab.note(&violation.to_string());
             self.violations.push(violation);
         }

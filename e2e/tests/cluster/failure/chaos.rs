@@ -42,7 +42,7 @@ fn every_node_shows_a_cut_between_two_of_them() {
 fn assert_fires(episode: &mut Episode<'_>, event: &str, expected: &[Check]) {
     let violations = episode.play(event.parse().unwrap());
     for check in expected {
-        let has_fired = violations.iter().any(|it| it.finding.check() == *check && it.known.is_none());
+        let has_fired = violations.iter().any(|it| it.finding.check() == *check);
         assert!(has_fired, "{check:?} has not fired at `{event}`: {violations:#?}");
     }
 }

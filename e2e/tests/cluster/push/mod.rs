@@ -12,4 +12,5 @@ mod signatures;
 mod source;
 mod stored_secrets;
 mod transactions;
+mod verification;
 mod workstation;

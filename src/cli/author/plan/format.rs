@@ -14,7 +14,11 @@ use std::time::Duration;
 const MAX_MARKDOWN_TABLE_ROWS: usize = 100;
 
 fn has_nothing_to_show(plan: &PlanView) -> bool {
-    plan.is_empty() && plan.warnings.is_empty() && plan.dangers.is_empty() && plan.unplaced.is_empty()
+    plan.is_empty()
+        && plan.warnings.is_empty()
+        && plan.dangers.is_empty()
+        && plan.unplaced.is_empty()
+        && plan.unknown_effects.is_empty()
 }
 
 /// The words after "plan" that say what the manifests were compared with.

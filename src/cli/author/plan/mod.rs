@@ -44,7 +44,7 @@ pub struct PlanArgs {
     /// The git remote or URL of the cluster. Without a path, this plans the current commit, and needs only git access
     #[arg(long, value_name = "REMOTE", conflicts_with_all = ["cib", "state", "now"])]
     remote: Option<String>,
-    /// Exit with 1 if the plan has any of these effects
+    /// Exit with 1 if the plan has any of these effects, and with 2 if that is unknown
     #[arg(long, value_enum, value_delimiter = ',', value_name = "WHAT")]
     fail_on: Vec<FailOn>,
     /// Show all fields, also of added and removed objects
@@ -175,7 +175,16 @@ fn exit_code_for_plan(plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliEr
     if let Some(unplaced) = plan.unplaced.first() {
         return Err(CliError::new(CliErrorKind::NotPlaced, unplaced.words()));
     }
-    let Some(condition) = fail_on.iter().find(|condition| plan.does(**condition)) else { return Ok(Exit::Ok) };
+    let Some(condition) = fail_on.iter().find(|condition| plan.does(**condition)) else {
+        let rules_out_restarts = fail_on.iter().any(|it| matches!(it, FailOn::Restart | FailOn::Outage | FailOn::Any));
+        return match plan.unknown_effects.first() {
+            Some(effect) if rules_out_restarts => {
+                Err(CliError::result_unknown(format!("`--fail-on` cannot judge this plan: {effect}"))
+                    .hint("run this command without `--state`, where it can reach the cluster"))
+            }
+            Some(_) | None => Ok(Exit::Ok),
+        };
+    };
     if let Some(value) = clap::ValueEnum::to_possible_value(condition) {
         term::print_stderr(&format!("this plan matches `--fail-on {}`", value.get_name()));
     }

@@ -123,6 +123,12 @@ fn unsafe_and_unplaceable_come_before_fail_on() {
     };
     assert_eq!(exit_code_with(&|_, _| (), &[]), 0);
     assert_eq!(exit_code_with(&|_, _| (), &[FailOn::Fence, FailOn::Outage]), 1);
+    let may_restart = |_: &mut CheckView, plan: &mut PlanView| {
+        *plan = PlanView { unknown_effects: vec!["db may restart".into()], ..PlanView::default() };
+    };
+    let exit_codes = [&[][..], &[FailOn::Fence], &[FailOn::Restart], &[FailOn::Outage]]
+        .map(|fail_on| exit_code_with(&may_restart, fail_on));
+    assert_eq!(exit_codes, [0, 0, 2, 2]);
     let unplaced = Unplaced { instance: "db".into(), reason: "no node".into(), at: None, role: None };
     assert_eq!(exit_code_with(&|_, plan| plan.unplaced.push(unplaced.clone()), &[FailOn::Any]), 113);
     assert_eq!(exit_code_with(&|_, plan| plan.dangers.push("no quorum left".into()), &[FailOn::Any]), 107);

@@ -98,6 +98,9 @@ fn describe_commit_trial(status: &StatusView) -> Option<String> {
     let rollout = &status.rollout;
     match rollout.trial {
         TrialView::Off | TrialView::Other => None,
+        TrialView::On | TrialView::Returned if rollout.until_ms? <= status.now_ms && !rollout.needs_operator() => {
+            Some("being verified: waits until the cluster is healthy".to_owned())
+        }
         TrialView::On | TrialView::Returned => {
             let remaining_time = term::format_age(rollout.until_ms?, status.now_ms);
             let condition = if rollout.needs_operator() { "confirmed with `hafen confirm`" } else { "healthy" };

@@ -4,7 +4,7 @@
 use super::map::{resource_statuses_by_node, start_orderings};
 use crate::report::planned::estimate_view;
 use crate::report::planned::simulation::unplaced_views;
-use crate::report::text::{describe_downtime, join_names_with_verb};
+use crate::report::text::{describe_downtime, join_names_with_phrase, join_names_with_verb};
 use crate::types::{EstimateView, LackView, LossAnswer, LossesView, Mark, Marks, compat};
 use hafen_model::scenario::ScenarioFault;
 use hafen_model::{Digest, MonitorResult, Role, Spec};
@@ -102,6 +102,7 @@ fn simulate_component_failure(
     let mut loss = LossAnswer {
         part: component_label,
         homeless: unplaced_views(spec, &result.newly_unplaced),
+        unreachable: result.unreachable.iter().map(ToString::to_string).collect(),
         keeps_quorum: result.connectivity.has_quorum,
         ..LossAnswer::default()
     };
@@ -201,6 +202,7 @@ fn describe_worst_consequence(loss: &LossAnswer) -> String {
         let affected_resources = loss.homeless.iter().filter(|unplaced| unplaced.lack == lack);
         clauses.extend(join_names_with_verb(affected_resources.map(|unplaced| &unplaced.resource), singular, plural));
     }
+    clauses.extend(join_names_with_phrase(&loss.unreachable, "cannot be reached"));
     if !clauses.is_empty() {
         return clauses.join("; ");
     }

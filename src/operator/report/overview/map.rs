@@ -53,7 +53,7 @@ fn display_status_of_claim(state: &State, node: &NodeId, claim: &Claim) -> Mark 
         Mark::Gone
     } else if claim.failure.is_some() {
         Mark::Failed
-    } else if !matches!(claim.phase, Phase::Running | Phase::Reloading | Phase::MigratingTo) {
+    } else if !claim.is_serving() {
         Mark::Changes
     } else if claim.role == Role::Promoted {
         Mark::Promoted
@@ -105,7 +105,7 @@ pub fn placement_table_view(state: &State, status: &StatusView) -> MapView {
             row.note = row.note.take().map(|note| format!("has a replica that {note}"));
         }
     }
-    mark_unusable_resources(&mut map, status);
+    mark_unusable_resources(&mut map, state, status);
     map
 }
 

@@ -15,7 +15,7 @@ use super::planned::plan_view;
 use super::problems;
 use super::text::{actions_with_time_estimates, button_label_and_cli_command, resource_of};
 use crate::report::remedies::operation_that_ends_override;
-use crate::types::{OverviewView, PlanView, StatusView};
+use crate::types::{MapView, OverviewView, PlanView, StatusView};
 use hafen_state::{Override, State};
 use std::collections::BTreeSet;
 use steps::RemedyAdviser;
@@ -45,10 +45,13 @@ pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationT
     };
     // Without a leader, this node does not know what runs on the others.
     let outages = match status.leader {
-        Some(_) => Vec::from_iter(outages::outages(&map, status, &BTreeSet::new())),
+        Some(_) => Vec::from_iter(outages::outages(&map, state, status, &BTreeSet::new())),
         None => Vec::new(),
     };
-    let headline = headline::headline(status, problems.first(), &plan, &outages);
+    let mut recovery = plan.clone();
+    // A start beside an instance that serves ends no outage.
+    recovery.actions.retain(|action| !is_served_throughout(&map, &plan, resource_of(&action.object)));
+    let headline = headline::headline(status, problems.first(), &recovery, &outages);
     OverviewView {
         index: status.index,
         at_ms: status.now_ms,
@@ -63,6 +66,11 @@ pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationT
         map,
         ..Default::default()
     }
+}
+
+fn is_served_throughout(map: &MapView, plan: &PlanView, resource: &str) -> bool {
+    map.rows.iter().any(|row| row.name == resource && row.is_up())
+        && plan.outages.iter().all(|outage| resource_of(&outage.object) != resource)
 }
 
 /// A reminder of an override, which is easy to forget while the cluster is healthy. None if no command ends it.

@@ -2,49 +2,54 @@
 
 use crate::report::text::{join_names_with_verb, resource_of};
 use crate::types::{MapRow, MapView, ProblemKind, StatusView};
-use hafen_model::Reason;
-use hafen_state::{Event, EventKind};
+use hafen_model::{Reason, ResourceId};
+use hafen_state::{BalancerFaults, Event, EventKind, ServiceCondition, State, UnusableCause};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Marks the resources that run, but that clients cannot use.
-pub(super) fn mark_unusable_resources(map: &mut MapView, status: &StatusView) {
-    let mut notes: BTreeMap<&str, &str> = BTreeMap::new();
+/// The condition of each deployed resource, with what the status knows about Balancers.
+fn conditions<'a>(state: &'a State, status: &StatusView) -> BTreeMap<&'a ResourceId, ServiceCondition> {
+    let Some(spec) = state.spec() else { return BTreeMap::new() };
+    let mut balancer_faults = BalancerFaults::new();
     for problem in &status.detected_problems {
-        let (names, note) = match &problem.kind {
-            ProblemKind::ClientLinkDown { unreachable, .. } => {
-                (unreachable.iter().map(String::as_str).collect(), "cannot be reached")
-            }
-            ProblemKind::CheckFailsEverywhere { resource } => (vec![resource.as_str()], "fails its health check"),
-            ProblemKind::AllBackendsDown { balancer, .. } => (vec![balancer.as_str()], "has no working backend"),
-            ProblemKind::RouteDown { balancer, .. } => {
-                (vec![balancer.as_str()], "has a route without a working backend")
-            }
-            ProblemKind::CertificateExpired { balancer, .. } => (vec![balancer.as_str()], "has an expired certificate"),
-            ProblemKind::WritesBlocked { resource } => (vec![resource.as_str()], "accepts no writes"),
+        let (balancer, cause) = match &problem.kind {
+            ProblemKind::AllBackendsDown { balancer, .. } => (balancer, UnusableCause::NoBackend),
+            ProblemKind::RouteDown { balancer, .. } => (balancer, UnusableCause::RouteWithoutBackend),
+            ProblemKind::CertificateExpired { balancer, .. } => (balancer, UnusableCause::CertificateExpired),
             _ => continue,
         };
-        notes.extend(names.into_iter().map(|name| (name, note)));
+        balancer_faults.insert(balancer.clone(), cause);
     }
+    state.service_conditions(spec, &balancer_faults, status.now_ms)
+}
+
+/// Marks the resources that run, but that clients cannot use.
+pub(super) fn mark_unusable_resources(map: &mut MapView, state: &State, status: &StatusView) {
+    let conditions = conditions(state, status);
     for row in map.rows.iter_mut().filter(|row| row.is_up()) {
-        if let Some(&note) = notes.get(row.name.as_str()) {
+        if let Some(ServiceCondition::Unusable(cause)) = conditions.get(&ResourceId::new(row.name.as_str())) {
             row.unusable = true;
-            row.note = Some(note.to_owned());
+            row.note = Some(cause.to_string());
         }
     }
 }
 
 /// The services that are down because of a problem. Those in `interrupted`, which also may name resources, count until
 /// they are up: the start that ends a failover is no problem, and may take minutes.
-pub fn outages(map: &MapView, status: &StatusView, interrupted: &BTreeSet<String>) -> BTreeSet<String> {
-    let mut affected = resources_with_problems(status);
+pub fn outages(map: &MapView, state: &State, status: &StatusView, interrupted: &BTreeSet<String>) -> BTreeSet<String> {
+    let mut affected = resources_with_problems(state, status);
     affected.extend(interrupted.iter().map(String::as_str));
+    for (name, condition) in conditions(state, status) {
+        if matches!(condition, ServiceCondition::Unusable(cause) if cause != UnusableCause::ReplicasCatchingUp) {
+            affected.insert(name.as_str());
+        }
+    }
     let names: BTreeSet<&str> = map.rows.iter().map(|row| row.name.as_str()).collect();
     let mut services = BTreeSet::new();
     for row in map.rows.iter().filter(|row| row.is_down() && !is_on_node_in_maintenance(map, row)) {
         let owner = hafen_manifest::service_of_address(&row.name).filter(|owner| names.contains(owner));
         let disk = status.disks.iter().find(|disk| disk.guest == row.name);
         let service = owner.or_else(|| disk?.volume.as_ref()?.service.as_deref()).unwrap_or(&row.name);
-        if row.unusable || affected.contains(row.name.as_str()) || affected.contains(service) {
+        if affected.contains(row.name.as_str()) || affected.contains(service) {
             services.insert(service.to_owned());
         }
     }
@@ -71,9 +76,16 @@ pub fn describe_outages(services: impl IntoIterator<Item = impl AsRef<str>>) -> 
     join_names_with_verb(services, "is down", "are down")
 }
 
-fn resources_with_problems(status: &StatusView) -> BTreeSet<&str> {
+/// Whether a service that the last commit has added only waits, as for a slow probe. No client has lost it.
+fn is_slow_first_start(state: &State, problem: &ProblemKind) -> bool {
+    let ProblemKind::InstanceWaiting { instance, .. } = problem else { return false };
+    state.rollout.excused_until_effective.is_some()
+        && state.last_good_spec().is_none_or(|last_good| !last_good.resources.contains_key(resource_of(instance)))
+}
+
+fn resources_with_problems<'a>(state: &State, status: &'a StatusView) -> BTreeSet<&'a str> {
     let mut resources = BTreeSet::new();
-    for problem in &status.detected_problems {
+    for problem in status.detected_problems.iter().filter(|problem| !is_slow_first_start(state, &problem.kind)) {
         resources.extend(problem.waiting.iter().map(String::as_str).chain(problem.kind.instance()).map(resource_of));
         resources.extend(problem.kind.resource_without_primary().map(|resource| resource.as_str()));
     }
@@ -91,14 +103,14 @@ mod tests {
     #[test]
     fn a_running_service_that_clients_cannot_use_is_down() {
         let state = state_with_target(&group_on_n1());
-        let conditions = vec![ProblemKind::WritesBlocked { resource: "db".into() }];
+        let conditions = vec![ProblemKind::RouteDown { balancer: "db".into(), route: None, last_check: String::new() }];
         let view = overview(&state, &status_of(&state, StatusContext { conditions, ..DEFAULT_CONTEXT }), &|_| None);
         assert_eq!((view.verdict.as_str(), view.outages), ("db is down", vec!["db".to_owned()]));
         assert!(view.map.rows[1].is_down() && view.map.rows[1].wrong);
 
         let mut map = view.map;
         map.nodes[0].maintenance = true;
-        assert!(outages(&map, &status_of(&state, DEFAULT_CONTEXT), &BTreeSet::new()).is_empty());
+        assert!(outages(&map, &state, &status_of(&state, DEFAULT_CONTEXT), &BTreeSet::new()).is_empty());
     }
 
     #[test]
@@ -111,7 +123,7 @@ mod tests {
             let status = status_of(&state, StatusContext { verdicts, ..DEFAULT_CONTEXT });
             let view = overview(&state, &status, &|_| None);
             assert_eq!(view.outages, [""; 0]);
-            assert_eq!(outages(&view.map, &status, &previous_outages).contains("db"), is_outage);
+            assert_eq!(outages(&view.map, &state, &status, &previous_outages).contains("db"), is_outage);
         }
     }
 }

@@ -6,8 +6,9 @@ use crate::report::text::{button_label_and_cli_command, describe_impact_except, 
 use crate::types::{
     Impact, OperateRequest, Operation, PlanView, ProblemKind, StatusView, StepView, TrialView, Verdict,
 };
-use hafen_model::{InstanceId, Kind, Origin};
+use hafen_model::{ConfirmedBy, InstanceId, Kind, Origin};
 use hafen_plan::{self as plan, Remedy};
+use hafen_state::deploy::rollout::Trial;
 use hafen_state::{ClaimKey, Command, State};
 use std::collections::BTreeSet;
 
@@ -40,7 +41,9 @@ impl RemedyAdviser<'_> {
                 FailureAdvice::ReadLogs => {
                     [self.retry_step(resource), self.edit_step(resource)].into_iter().flatten().collect()
                 }
-                FailureAdvice::ReadOutput => self.remedies_for_failed_resource(resource),
+                FailureAdvice::RollBack | FailureAdvice::AwaitRollback | FailureAdvice::ReadOutput => {
+                    self.remedies_for_failed_resource(resource)
+                }
             };
             if let ProblemKind::InstanceFailed { drained_standby: Some(node), .. } = problem {
                 let preface = format!("Use this if {node} is ready to run {resource}. ");
@@ -63,8 +66,13 @@ impl RemedyAdviser<'_> {
             steps.extend(self.edit_step(halt.resource.as_str()));
             steps.extend(self.retry_step(clone.as_str()));
         } else if self.status.rollout.trial == TrialView::On {
-            let revision = self.status.target.as_ref().map(|target| target.revision.clone());
-            steps.extend(self.suggest_operation(Operation::Confirm { revision }, "The revision is being verified. "));
+            // Otherwise hafen confirms it, and this step would only cut the verification short.
+            if matches!(self.state.rollout.trial, Trial::On { by: ConfirmedBy::Operator, .. }) {
+                let revision = self.status.target.as_ref().map(|target| target.revision.clone());
+                steps.extend(
+                    self.suggest_operation(Operation::Confirm { revision }, "The revision is being verified. "),
+                );
+            }
             steps.extend(self.suggest_operation(Operation::Rollback, ""));
         } else if let Some(ProblemKind::Alarm { .. }) = problem {
             steps.extend(self.suggest_operation(Operation::Acknowledge { about: None }, ""));

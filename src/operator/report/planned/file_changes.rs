@@ -6,7 +6,7 @@ use hafen_files::{
     secret_placeholders,
 };
 use hafen_model::text::redact::SecretRedactor;
-use hafen_model::{FileSet, FileSetId, FileSets, NodeId, Role, ServicePlacements, Spec};
+use hafen_model::{FileSet, FileSetId, FileSets, NodeId, OnChange, Role, ServicePlacements, Spec};
 use hafen_plan as plan;
 use hafen_state::State;
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,6 +74,8 @@ pub(super) struct FileChanges {
     pub changes: Vec<FileChange>,
     /// Why the changes of some file sets are unknown.
     pub warnings: BTreeSet<String>,
+    /// The restarts that those changes may cause.
+    pub unknown_effects: Vec<String>,
 }
 
 /// How the rendered files would change if `spec` became the target.
@@ -107,6 +109,9 @@ pub(super) fn file_changes(spec: &Spec, state: &State) -> FileChanges {
                 result.warnings.insert(format!(
                     "the config files of {id} may change; plan against the live cluster to see the diff"
                 ));
+                if new_file_sets.sets.get(id).is_some_and(may_restart_service) {
+                    result.unknown_effects.push(format!("the config files of {id} may change and restart a service"));
+                }
             }
         } else if file_set_differs || placements_differ {
             let comparison = FileSetComparison { id, old_preview: &old_preview, new_preview: &new_preview };
@@ -114,6 +119,11 @@ pub(super) fn file_changes(spec: &Spec, state: &State) -> FileChanges {
         }
     }
     result
+}
+
+/// A database restarts for the settings that its server cannot reload.
+fn may_restart_service(file_set: &FileSet) -> bool {
+    file_set.on_change == OnChange::Restart || file_set.database.is_some()
 }
 
 /// The old and the new version of one file set.

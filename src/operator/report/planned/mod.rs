@@ -46,6 +46,7 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     let rendered_file_changes = file_changes::file_changes(spec, &state);
     let mut view = PlanView {
         files: rendered_file_changes.changes,
+        unknown_effects: rendered_file_changes.unknown_effects,
         warnings: rendered_file_changes
             .warnings
             .into_iter()

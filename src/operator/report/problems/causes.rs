@@ -11,13 +11,21 @@ use super::{ProblemDetector, replicas};
 use crate::report::remedies::cleanup_command_hint;
 use crate::report::text::resource_of;
 use crate::types::{
-    HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind, ResourceView, Verdict,
+    HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind, ResourceView, RollbackBy,
+    Verdict,
 };
 use hafen_model::compat::{FailureText, ProblemWithFix, with_node_name};
-use hafen_model::{ExecStatus, FileStatus, InstanceId, Kind, NodeId, ResourceId, Role, Spec};
+use hafen_model::{Dependencies, ExecStatus, FileStatus, InstanceId, Kind, NodeId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, UnpromotedResource};
+use hafen_state::deploy::rollout::Trial;
 use hafen_state::{ClaimKey, FenceOutcome, Membership, OperationHistory, PowerOnAfterFenceState, State};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// A new version may fail some time after its start. Later failures are not blamed on it.
+const NEW_TARGET_MS: u64 = 60 * 60 * 1000;
+
+/// A server may test its memory for minutes.
+const MAX_REBOOT_MS: u64 = 5 * 60 * 1000;
 
 /// How long a promotable resource may run without a primary before that counts as a problem. Its agent needs time to
 /// allow a promotion.
@@ -238,6 +246,13 @@ impl<'a> RootCauseFinder<'a> {
             {
                 return NodeLoss::PowerOnFailed { error: error.clone() };
             }
+            if let Some(attempt) = last_attempt
+                && matches!(attempt.switch_on, PowerOnAfterFenceState::Wanted | PowerOnAfterFenceState::Done)
+                && attempt.outcome == Some(FenceOutcome::Off)
+                && input.now_ms() < attempt.ended_ms + MAX_REBOOT_MS
+            {
+                return NodeLoss::Rebooting;
+            }
             return match last_attempt.and_then(|attempt| attempt.outcome.as_ref()) {
                 Some(FenceOutcome::Failed(_) | FenceOutcome::Unknown(_)) => NodeLoss::ConfirmedOff,
                 Some(FenceOutcome::Off) | None => NodeLoss::Fenced,
@@ -326,6 +341,40 @@ fn recorded_failures(state: &State, is_selected: impl Fn(&ClaimKey) -> bool) -> 
 }
 
 /// The problem that these failures keep an instance from running. None if there is no failure.
+fn rollback_for(state: &State, resource: &ResourceId) -> Option<RollbackBy> {
+    let (spec, last_good, target) = (state.spec()?, state.last_good_spec()?, state.target.as_ref()?);
+    let may_be_renamed = last_good.resources.keys().any(|name| !spec.resources.contains_key(name));
+    let has_run_before = last_good.resources.contains_key(resource) || may_be_renamed;
+    let is_new = state.rollout.excused_until_effective.is_some() || state.now_ms < target.accepted_ms + NEW_TARGET_MS;
+    match &state.rollout.trial {
+        Trial::On { is_rollback: false, excused, .. } if !excused.contains(resource) => Some(RollbackBy::Cluster),
+        Trial::Off | Trial::Passed { .. } if is_new && has_run_before && state.is_affected_by(spec, resource) => {
+            Some(RollbackBy::Operator)
+        }
+        Trial::Off | Trial::On { .. } | Trial::Passed { .. } | Trial::Failed { .. } => None,
+    }
+}
+
+/// The parameters of a resource, and of those that it needs, that differ from the last good revision.
+fn changed_fields(state: &State, resource: &ResourceId) -> Vec<String> {
+    let (Some(spec), Some(last_good)) = (state.spec(), state.last_good_spec()) else { return Vec::new() };
+    let mut fields = Vec::new();
+    for name in [resource].into_iter().chain(Dependencies::of(spec).prerequisites_of(resource)) {
+        let (Some(current), Some(previous)) = (spec.resources.get(name), last_good.resources.get(name)) else {
+            continue;
+        };
+        if current.agent != previous.agent {
+            fields.push(format!("the agent of {name}"));
+            continue;
+        }
+        let keys = BTreeSet::from_iter(current.params.keys().chain(previous.params.keys()));
+        for key in keys.into_iter().filter(|key| current.params.get(*key) != previous.params.get(*key)) {
+            fields.push(format!("the parameter `{key}` of {name}"));
+        }
+    }
+    fields
+}
+
 fn failure_problem(state: &State, instance: &str, failures: &[RecordedFailure<'_>]) -> Option<Problem> {
     let latest_failure = failures.iter().max_by_key(|failure| failure.history.last_failure_ms)?;
     let key = &latest_failure.key;
@@ -344,8 +393,11 @@ fn failure_problem(state: &State, instance: &str, failures: &[RecordedFailure<'_
         return Some(Problem { since_ms, ..kind.into() });
     }
     let file_status = spec.and_then(|spec| state.last_file_status(spec, &resource.into(), &key.node));
+    let rollback = rollback_for(state, resource);
     let kind = ProblemKind::InstanceFailed {
         has_previous_config: matches!(file_status, Some(FileStatus::Refused(_))),
+        rollback,
+        changed_fields: if rollback.is_some() { changed_fields(state, resource) } else { Vec::new() },
         instance: instance.to_owned(),
         origin: spec.and_then(|spec| spec.origin(Kind::Resource, resource.as_str())).cloned(),
         drained_standby: spec.and_then(|spec| drained_standby(spec, state, resource)),

@@ -21,7 +21,9 @@ pub(crate) use conditions::is_ready_for_fence_test;
 
 use super::status_input::StatusInput;
 use super::updates::update_problem;
+use crate::report::text::resource_of;
 use crate::types::{DeviceView, DiskView, FencingView, MembershipView, NodeView, Problem, ProblemKind, ResourceView};
+use hafen_model::FileStatus;
 use hafen_model::{ResourceId, Spec};
 use hafen_plan as plan;
 use hafen_state::deploy::rollout::Trial;
@@ -79,6 +81,27 @@ pub(crate) struct ProblemDetector<'a> {
     pub updates: &'a [plan::RollingUpdate],
 }
 
+/// A unit may be one of its service's files. If a node cannot write those, that is the problem, and not the missing unit.
+fn blame_unwritten_files(state: &State, problems: &mut Vec<Problem>) {
+    for files in state.out_of_date_file_sets() {
+        let resource = ResourceId::new(files.file_set.name());
+        if !matches!(files.status, Some(FileStatus::Unfit(_))) || !state.is_agent_missing(&resource, files.node) {
+            continue;
+        }
+        problems.retain(|problem| {
+            !matches!(&problem.kind, ProblemKind::AgentMissing { resource: other, node, .. } if *other == resource && node == files.node)
+        });
+        for problem in problems.iter_mut() {
+            if let ProblemKind::InstanceBlocked { instance, reason, suggestion }
+            | ProblemKind::InstanceWaiting { instance, reason, suggestion } = &mut problem.kind
+                && resource_of(instance) == resource.as_str()
+            {
+                (*reason, *suggestion) = (files.description(), files.next_step());
+            }
+        }
+    }
+}
+
 impl ProblemDetector<'_> {
     /// All problems, the worst first.
     pub fn detect(&self) -> Vec<Problem> {
@@ -106,6 +129,7 @@ impl ProblemDetector<'_> {
             problems.extend(causes::failed_replica_problems(spec, self.input.state));
         }
         problems.extend(problem_kinds.into_iter().map(Problem::from));
+        blame_unwritten_files(self.input.state, &mut problems);
         // An alarm may be raised repeatedly, and several parts of the daemon may report the same condition.
         let mut seen_lines = BTreeSet::new();
         problems.retain(|problem| seen_lines.insert(text::line(problem)));

@@ -112,7 +112,9 @@ impl ProblemDetector<'_> {
             NodeLoss::NotProvenOff { .. } | NodeLoss::FencingFailed { .. } => {
                 self.input.state.watchdog_lease_expiry_wait(&node.into()).is_err()
             }
-            NodeLoss::Fenced | NodeLoss::ConfirmedOff | NodeLoss::NotAdmitted => self.was_left_off(node),
+            NodeLoss::Fenced | NodeLoss::Rebooting | NodeLoss::ConfirmedOff | NodeLoss::NotAdmitted => {
+                self.was_left_off(node)
+            }
             NodeLoss::PowerOnFailed { .. } => true,
             NodeLoss::Suspect { .. } | NodeLoss::LeftBehind { .. } | NodeLoss::NotHeard => false,
         }

@@ -5,9 +5,6 @@ use hafen_model::{NodeId, ResourceId, Spec};
 use hafen_plan::{self as plan, ObstacleFinder, ObstacleHint, UnpromotedResource};
 use hafen_state::{FirstPrimary, PrimaryRecord, State};
 
-/// After a start or a change of roles, a replica has this long to catch up before the status is degraded.
-const REPLICA_CATCH_UP_GRACE_MS: u64 = 15_000;
-
 /// The problems of all resources with `promoteIf`, except those of replicas that may still be catching up.
 pub(super) fn settled_replica_problems(spec: &Spec, state: &State, now_ms: u64) -> Vec<ProblemKind> {
     let mut problems = Vec::new();
@@ -22,8 +19,7 @@ pub(super) fn settled_replica_problems(spec: &Spec, state: &State, now_ms: u64) 
         }
     }
     for resource in state.primaries.keys() {
-        let is_catching_up =
-            state.claims_of(resource).any(|(_, claim)| now_ms < claim.since_ms + REPLICA_CATCH_UP_GRACE_MS);
+        let is_catching_up = state.are_replicas_catching_up(resource, now_ms);
         problems.extend(write_problems(spec, state, resource, is_catching_up));
         for problem in replica_problems(spec, state, resource) {
             if !(is_catching_up && matches!(problem, ProblemKind::NoReplica { .. } | ProblemKind::ReplicaBehind { .. }))
@@ -37,16 +33,14 @@ pub(super) fn settled_replica_problems(spec: &Spec, state: &State, now_ms: u64) 
 
 fn write_problems(spec: &Spec, state: &State, resource: &ResourceId, is_catching_up: bool) -> Vec<ProblemKind> {
     let mut problems = Vec::new();
-    let (Some(file_set), Some(record)) = (spec.files.of_resource(resource), state.primaries.get(resource)) else {
-        return problems;
-    };
-    if let Some((key, _)) = state.healthy_primary(resource) {
-        if !is_catching_up && record.responsive_replicas().len() < file_set.replication.min_in_sync {
-            problems.push(ProblemKind::WritesBlocked { resource: resource.clone() });
-        }
-        if state.is_sync_failing(resource, &key.node) {
-            problems.push(ProblemKind::SyncFailing { resource: resource.clone(), node: key.node.clone() });
-        }
+    let Some(file_set) = spec.files.of_resource(resource) else { return problems };
+    if !is_catching_up && state.are_writes_blocked(spec, resource) {
+        problems.push(ProblemKind::WritesBlocked { resource: resource.clone() });
+    }
+    if let Some((key, _)) = state.healthy_primary(resource)
+        && state.is_sync_failing(resource, &key.node)
+    {
+        problems.push(ProblemKind::SyncFailing { resource: resource.clone(), node: key.node.clone() });
     }
     for (node, observations) in &state.observations {
         if let Some(database) = &file_set.database

@@ -19,6 +19,7 @@ use hafen_model::{NodeId, ResourceId, duration};
 use hafen_plan::MissingAgent;
 use hafen_state::ClientLink;
 use hafen_state::ReplicaBehindReason;
+use hafen_state::UpdateHaltCause;
 use hafen_state::event::describe_suspicion;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -177,7 +178,14 @@ fn describe(kind: &ProblemKind) -> Description {
         }
 
         ProblemKind::InstanceFailed {
-            instance, key, failure, has_previous_config, origin, drained_standby, ..
+            instance,
+            key,
+            failure,
+            has_previous_config,
+            origin,
+            drained_standby,
+            changed_fields,
+            ..
         } => {
             let summary = match failure {
                 InstanceFailure::Action { action, nodes, outcome } => {
@@ -201,7 +209,11 @@ fn describe(kind: &ProblemKind) -> Description {
             if let Some(node) = drained_standby {
                 next_step += &format!(". To let {resource} try {node}, run `hafen undrain {node}`");
             }
-            Description::new(without_full_stop(&summary)).next_step(next_step)
+            let mut summary = without_full_stop(&summary).to_owned();
+            if let Some(fields) = join_first_names(changed_fields) {
+                summary += &format!("; the commit has changed {fields}");
+            }
+            Description::new(summary).next_step(next_step)
         }
         ProblemKind::InstanceBlocked { instance, reason, suggestion } => {
             Description::new(format!("{instance} is blocked"))
@@ -233,7 +245,9 @@ fn describe(kind: &ProblemKind) -> Description {
 
         ProblemKind::UpdateHalted { clone, halt, can_roll_back } => {
             let (node, cleanup) = (&halt.node, cleanup_command_hint(clone));
-            let next_step = if *can_roll_back {
+            let next_step = if halt.cause == UpdateHaltCause::BothVersionsFail {
+                format!("repair what {} needs; the update then continues by itself", halt.resource)
+            } else if *can_roll_back {
                 format!("run `hafen rollback`, or push a fix. If the cause is on {node}, {cleanup}")
             } else {
                 format!("read `hafen why {clone}`. If the cause is on {node}, {cleanup}; otherwise push a fix")
@@ -422,6 +436,9 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
         NodeLoss::Fenced => {
             Description::new(format!("{node} was fenced and has not rejoined")).next_step(start_node_hint(node))
         }
+        NodeLoss::Rebooting => {
+            Description::new(format!("{node} was fenced and has not rejoined")).detail("hafen is rebooting it")
+        }
         NodeLoss::PowerOnFailed { error } => {
             Description::new(format!("{node} was fenced and could not be powered on again"))
                 .detail(without_full_stop(error))
@@ -515,6 +532,8 @@ mod tests {
             key: hafen_state::ClaimKey { instance: "db:1".parse().unwrap(), node: "n2".into() },
             failure,
             has_previous_config: false,
+            rollback: None,
+            changed_fields: Vec::new(),
             origin: None,
             drained_standby: None,
             fix_command: None,

@@ -62,8 +62,13 @@ fn describe_file_set_status(spec: &Spec, state: &State, id: &FileSetId, node: &N
     if state.are_files_unmanaged(spec, id, node) {
         return format!("not updated on {node} during maintenance");
     }
-    let file_set_status =
-        OutOfDateFileSet { file_set: id, node, status: state.file_status(spec, id, node), in_use: true };
+    let file_set_status = OutOfDateFileSet {
+        monitor_failure: None,
+        file_set: id,
+        node,
+        status: state.file_status(spec, id, node),
+        in_use: true,
+    };
     match state.claim_using_files(id, node) {
         Some((_, claim)) => format!("{file_set_status} (role: {})", claim.role),
         None => file_set_status.to_string(),

@@ -1,15 +1,20 @@
 //! Which failures halt a rolling update, and what ends a halt.
 //!
 //! Invariant: a halt lasts until a commit changes the clone and clears its failed start, an operator cleans up, or
-//! newer files arrive. It does not expire with the failure that caused it.
+//! newer files arrive. It does not expire with the failure that caused it, unless the previous version shares that.
 
 use crate::apply::ApplyContext;
-use crate::{AlarmCause, Claim, OperationHistory, OperationReport, State, SymptomKind};
+use crate::{
+    AlarmCause, Claim, Feature, FileReportInvalidation, OperationHistory, OperationReport, State, SymptomKind,
+};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, FileStatus, LogIndex, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+
+/// After a failure of the new version, the nodes have this long to find that the previous one fails its check too.
+const PREVIOUS_CHECK_DELAY_MS: u64 = 5_000;
 
 /// The failure that has halted an update. It quotes no program, so viewers may see it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +32,8 @@ pub enum UpdateHaltCause {
     NotInstalled,
     /// The instance keeps running.
     Unhealthy(SymptomKind),
+    /// Like `Failed`, but the previous version fails its health check too. The update continues when that passes again.
+    BothVersionsFail,
 }
 
 impl fmt::Display for UpdateHalt {
@@ -37,6 +44,10 @@ impl fmt::Display for UpdateHalt {
             UpdateHaltCause::FilesRejected => write!(f, "{resource} failed with its new config on {node}"),
             UpdateHaltCause::Unhealthy(symptom) => write!(f, "the new version of {resource} {symptom} on {node}"),
             UpdateHaltCause::NotInstalled => write!(f, "the new version of {resource} is not installed on {node}"),
+            UpdateHaltCause::BothVersionsFail => write!(
+                f,
+                "the new version of {resource} failed on {node}, and the previous one fails its health check too"
+            ),
         }
     }
 }
@@ -128,9 +139,15 @@ impl State {
         records.map(|(_, record)| record)
     }
 
-    pub(super) fn halt_update(&mut self, ctx: &mut ApplyContext<'_>, clone: &ResourceId, halt: UpdateHalt) {
+    pub(super) fn halt_update(&mut self, ctx: &mut ApplyContext<'_>, clone: &ResourceId, mut halt: UpdateHalt) {
+        let is_excused = self.may_be_excused(clone, &halt) && self.is_excused_by_previous_version(&halt.resource);
+        if is_excused {
+            halt.cause = UpdateHaltCause::BothVersionsFail;
+        }
         let mut text = format!("the update of {clone} has halted, because {halt}");
-        if self.would_rollback_change(clone) && !self.end_trial_early() {
+        let has_check = self.spec().is_some_and(|spec| spec.files.health_check(&halt.resource).is_some());
+        let delay_ms = if has_check && self.may_be_excused(clone, &halt) { PREVIOUS_CHECK_DELAY_MS } else { 0 };
+        if !is_excused && self.would_rollback_change(clone) && !self.end_trial_early(delay_ms) {
             text += "; `hafen rollback` returns to the last good revision";
         }
         let update = self.updates.entry(clone.clone()).or_default();
@@ -139,6 +156,33 @@ impl State {
         }
         update.halt = Some(halt);
         self.raise_alarm_with_cause(ctx, AlarmCause::HaltedUpdate { clone: clone.clone() }, text);
+    }
+
+    fn may_be_excused(&self, clone: &ResourceId, halt: &UpdateHalt) -> bool {
+        self.has(Feature::TrialsAskClients)
+            && self.updates.get(clone).is_none_or(|update| !update.was_excused)
+            && matches!(halt.cause, UpdateHaltCause::Failed | UpdateHaltCause::FilesRejected)
+            && !self.previous_version_instances(&halt.resource).is_empty()
+    }
+
+    /// Excuses a failure that the previous version shares, and tries the new version again when that is over.
+    pub(super) fn review_shared_failure(&mut self, clone: &ResourceId) {
+        let Some(halt) = self.update_halt(clone).cloned() else { return };
+        let is_shared = self.is_excused_by_previous_version(&halt.resource);
+        if is_shared && self.may_be_excused(clone, &halt) {
+            let halt = UpdateHalt { cause: UpdateHaltCause::BothVersionsFail, ..halt };
+            self.updates.entry(clone.clone()).or_default().halt = Some(halt);
+            return;
+        }
+        let awaits_stop = self.claim_on(&halt.resource, &halt.node).is_some_and(|claim| claim.failure.is_some());
+        if halt.cause == UpdateHaltCause::BothVersionsFail && !is_shared && !awaits_stop {
+            self.updates.entry(clone.clone()).or_default().was_excused = true;
+            self.history.retain(|key, _| key.instance.resource != halt.resource);
+            self.invalidate_file_reports(FileReportInvalidation::Cleanup, |file_set, node| {
+                file_set.name() == halt.resource.as_str() && *node == halt.node
+            });
+            self.retry_update(clone);
+        }
     }
 
     pub(super) fn is_halt_over(&self, spec: &Spec, clone: &ResourceId, halt: &UpdateHalt) -> bool {
@@ -180,7 +224,7 @@ impl State {
     /// The first halt that a rollback would end.
     pub fn halt_caused_by_target(&self) -> Option<&UpdateHalt> {
         let mut clones = self.updates.keys().filter(|clone| self.would_rollback_change(clone));
-        clones.find_map(|clone| self.update_halt(clone))
+        clones.find_map(|clone| self.update_halt(clone).filter(|halt| halt.cause != UpdateHaltCause::BothVersionsFail))
     }
 
     /// Ends the halts of the clones that the next spec changes, because it may be the fix. An update follows its clone
@@ -196,6 +240,7 @@ impl State {
             }
             if let Some(mut update) = self.updates.remove(clone) {
                 update.restarts.retain(|member, _| next_spec.clone_with_update_of(member) == Some(next_clone));
+                update.was_excused &= !is_changed;
                 next_updates.insert(next_clone.clone(), update);
             }
         }

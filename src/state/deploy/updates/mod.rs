@@ -31,6 +31,9 @@ pub struct UpdateRecord {
     /// The nodes whose instance has yet to pass a changed health check.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub untried_checks: BTreeSet<NodeId>,
+    /// A halt has ended because the previous version recovered. If both fail again, the new one is the likely cause.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub was_excused: bool,
 }
 
 impl State {
@@ -69,7 +72,7 @@ impl State {
     fn reset_update(&mut self, clone: &ResourceId, open_turns: BTreeMap<NodeId, UpdateTurn>) {
         let Some(update) = self.updates.remove(clone) else { return };
         let has_verifications = !update.unverified.is_empty() || !update.untried_checks.is_empty();
-        if !open_turns.is_empty() || !update.restarts.is_empty() || has_verifications {
+        if !open_turns.is_empty() || !update.restarts.is_empty() || has_verifications || update.was_excused {
             self.updates.insert(clone.clone(), UpdateRecord { turns: open_turns, halt: None, ..update });
         }
     }
@@ -137,7 +140,7 @@ impl State {
     }
 
     /// Whether the last probe of a resource on this node found its agent missing.
-    fn is_agent_missing(&self, resource: &ResourceId, node: &NodeId) -> bool {
+    pub fn is_agent_missing(&self, resource: &ResourceId, node: &NodeId) -> bool {
         let probe = self.probes.get(&ProbeKey { resource: resource.clone(), node: node.clone() });
         probe.is_some_and(|probe| probe.reading == MonitorResult::NotInstalled)
     }
@@ -146,6 +149,7 @@ impl State {
     pub(crate) fn review_updates(&mut self, ctx: &mut ApplyContext<'_>) {
         let Some(spec) = self.spec().filter(|spec| !spec.updates.is_empty()).cloned() else { return };
         for clone in spec.updates.keys() {
+            self.review_shared_failure(clone);
             if self.update_halt(clone).is_some_and(|halt| self.is_halt_over(&spec, clone, halt)) {
                 self.retry_update(clone);
             }

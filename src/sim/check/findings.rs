@@ -2,7 +2,10 @@
 
 use crate::check::Invariant;
 use crate::operator::Request;
-use hafen_model::ResourceId;
+use crate::world::Sim;
+use hafen_model::{Reason, ResourceId};
+use hafen_plan::InstanceVerdict;
+use hafen_state::ServiceCondition;
 use std::fmt;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +32,13 @@ pub enum Finding {
     },
     GoodCommitRolledBack,
     BadCommitConfirmed,
+    ConfirmedWithoutService {
+        resource: ResourceId,
+    },
+    ReportedDownWhileServing {
+        resource: ResourceId,
+        condition: ServiceCondition,
+    },
     /// With its option or after a cleanup, the request does what it should, and harms nothing.
     NeedlessRefusal {
         request: Request,
@@ -40,12 +50,15 @@ pub enum Finding {
 }
 
 impl Finding {
-    pub(super) fn invariant(&self) -> Invariant {
+    fn invariant(&self) -> Invariant {
         match self {
             Self::StaysDown { .. } => Invariant::TimelyRecovery,
             Self::Interrupted { .. } => Invariant::HealthyServicesKeepRunning,
             Self::Unannounced { .. } | Self::NotCarriedOut { .. } | Self::GoalMissed { .. } => Invariant::Plans,
-            Self::GoodCommitRolledBack | Self::BadCommitConfirmed => Invariant::Rollbacks,
+            Self::GoodCommitRolledBack | Self::BadCommitConfirmed | Self::ConfirmedWithoutService { .. } => {
+                Invariant::Rollbacks
+            }
+            Self::ReportedDownWhileServing { .. } => Invariant::Plans,
             Self::NeedlessRefusal { .. } | Self::AdviceDoesNotHelp { .. } => Invariant::Refusals,
         }
     }
@@ -63,8 +76,49 @@ impl fmt::Display for Finding {
             Self::GoalMissed { goal } => write!(f, "the command waits in vain for {goal}"),
             Self::GoodCommitRolledBack => write!(f, "a good commit was rolled back"),
             Self::BadCommitConfirmed => write!(f, "a commit with a mistyped parameter was confirmed"),
+            Self::ConfirmedWithoutService { resource } => {
+                write!(f, "a commit was confirmed while {resource} gives no answer")
+            }
+            Self::ReportedDownWhileServing { resource, condition } => {
+                write!(f, "{resource} answers, but counts as {condition:?}")
+            }
             Self::NeedlessRefusal { text, .. } => write!(f, "nothing is harmed if this refusal is overridden: {text}"),
             Self::AdviceDoesNotHelp { text } => write!(f, "this refusal outlasts its advice: {text}"),
         }
+    }
+}
+
+impl Sim {
+    pub fn report_finding(&mut self, finding: Finding) {
+        let cause = match &finding {
+            Finding::StaysDown { resource, .. } => self.root_cause(resource),
+            _ => None,
+        };
+        let message = match &cause {
+            Some((resource, reason)) => format!("{finding}; {resource}: {reason}"),
+            None => finding.to_string(),
+        };
+        self.report_violation(finding.invariant(), message);
+    }
+
+    /// The resource at the end of the chain for which a service waits, with the planner's reason.
+    fn root_cause(&mut self, resource: &ResourceId) -> Option<(ResourceId, Reason)> {
+        let graph = self.graph(self.states.len() - 1);
+        let mut cause = None;
+        let mut resource = resource;
+        for _ in 0..graph.verdicts().len() {
+            let verdicts = graph.verdicts().iter().filter(|(instance, _)| instance.resource == *resource);
+            let mut reasons = verdicts.filter_map(|(_, verdict)| match verdict {
+                InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason) => Some(reason),
+                InstanceVerdict::Keep | InstanceVerdict::Act => None,
+            });
+            let Some(reason) = reasons.next() else { break };
+            cause = Some((resource.clone(), reason.clone()));
+            match reason {
+                Reason::After { instance, .. } if instance.resource != *resource => resource = &instance.resource,
+                _ => break,
+            }
+        }
+        cause
     }
 }

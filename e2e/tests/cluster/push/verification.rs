@@ -1,0 +1,121 @@
+//! Tests that a commit is judged by what clients see, and that the first message names the cause.
+
+use hafen_harness::checks::wait_for_command;
+use hafen_harness::cluster::Cluster;
+use hafen_harness::manifests::{Manifests, base_manifests, document, dummy, edit};
+
+fn manifests_with(cluster_spec: &str, documents: &[String]) -> Manifests {
+    let mut manifests = base_manifests();
+    edit(&mut manifests, "cluster.yaml", "spec: {}", &format!("spec: {{ {cluster_spec} }}"));
+    manifests.insert("service.yaml".into(), documents.concat());
+    manifests
+}
+
+fn wait_until_confirmed(cluster: &Cluster) {
+    cluster.hafen("n3", "wait --for confirmed").ok();
+}
+
+#[track_caller]
+fn wait_until_status_contains(cluster: &Cluster, words: &str) {
+    wait_for_command(cluster, "n3", &format!("{{ hafen status; :; }} | grep -q '{words}'"));
+}
+
+/// Its replica is connected only if `password` is right.
+fn database(password: &str) -> Manifests {
+    let sync = format!("[sh, -c, 'test {password} != right || printf \"n1 0\\nn2 0\\n\" | grep -v $(hostname); true']");
+    let resource = format!(
+        "agent: \"ocf:heartbeat:Stateful\", params: {{ state: /run/db.state }}, replication: {{ sync: {sync}, minInSync: 1 }}"
+    );
+    let documents = [
+        document("Resource", "db", &resource),
+        document("Clone", "dbs", "resource: db, max: 2, nodes: [n1, n2], promotable: {}"),
+        document("Location", "first", "resource: dbs, nodes: [n1], role: Promoted, strength: Preferred, weight: 10"),
+    ];
+    manifests_with("confirmation: { deadline: 25s }", &documents)
+}
+
+#[test]
+fn a_commit_that_blocks_all_writes_is_rolled_back() {
+    let cluster = Cluster::with(3, &database("right"));
+    wait_until_confirmed(&cluster);
+    // It has worked without this node, so that is no excuse.
+    cluster.hafen("n3", "drain n3").ok();
+    cluster.push("n3", &database("wrong"), "").ok();
+    wait_until_status_contains(&cluster, "was rolled back: .*accepts no writes");
+}
+
+#[test]
+fn an_update_outlasts_an_outage_of_what_both_versions_need() {
+    let api = |version: &str| {
+        let health = "command: [test, \"!\", -e, /srv/shared/database-is-away], failures: 1";
+        let resource =
+            format!("agent: \"ocf:heartbeat:Dummy\", params: {{ state: /run/{version} }}, health: {{ {health} }}");
+        let clone = "resource: api, update: { atOnce: 1, atLeast: 1, minHealthy: 4s }";
+        let documents = [document("Resource", "api", &resource), document("Clone", "apis", clone)];
+        manifests_with("confirmation: { deadline: 1m, stable: 1s }", &documents)
+    };
+    let cluster = Cluster::with(3, &api("one"));
+    wait_until_confirmed(&cluster);
+    cluster.push("n3", &api("two"), "").ok();
+    wait_for_command(&cluster, "n3", "test $(hafen events -n 100 | grep -c 'api.* started on') = 4");
+    cluster.lab.node("n3").sh("touch /srv/shared/database-is-away; sleep 8; rm /srv/shared/database-is-away").ok();
+    for node in ["n1", "n2", "n3"] {
+        wait_for_command(&cluster, node, "test -e /run/two");
+    }
+    wait_until_confirmed(&cluster);
+    assert!(!cluster.events("n3").contains("rolled back"), "{}", cluster.events("n3"));
+}
+
+#[test]
+fn a_rollback_keeps_its_cause_and_ignores_a_suspension() {
+    let service = |state: &str| manifests_with("confirmation: { deadline: 8s, stable: 1s }", &[dummy("d0", state, "")]);
+    let cluster = Cluster::with(3, &service("/run/d0"));
+    wait_until_confirmed(&cluster);
+    cluster.push("n3", &service("/nowhere/d0"), "").ok();
+    cluster.hafen("n3", "suspend --reason audit").ok();
+    wait_until_status_contains(&cluster, "was rolled back: .*/nowhere/d0.*No such file");
+}
+
+#[test]
+fn without_confirmation_the_status_advises_the_rollback() {
+    let service = |state: &str| manifests_with("", &[dummy("d0", state, "")]);
+    let cluster = Cluster::with(3, &service("/run/d0"));
+    cluster.settle();
+    cluster.push("n3", &service("/nowhere/d0"), "").ok();
+    wait_until_status_contains(&cluster, "No such file.*the commit has changed the parameter .state. of d0");
+    wait_until_status_contains(&cluster, "Next: run .hafen rollback.");
+    cluster.hafen("n3", "rollback").ok();
+    wait_for_command(&cluster, "n3", "hafen status | grep -q 'd0 .*Started'");
+}
+
+#[test]
+fn a_commit_that_breaks_an_unchanged_service_is_rolled_back() {
+    let services = |state: &str| {
+        let web = "agent: \"ocf:heartbeat:Dummy\", nodes: [n1], health: { command: [test, -e, /run/db-one] }, \
+                   operations: { monitor: { interval: 1h } }";
+        let db = format!("agent: \"ocf:heartbeat:Dummy\", nodes: [n1], params: {{ state: {state} }}");
+        let documents = [document("Resource", "db", &db), document("Resource", "web", web)];
+        manifests_with("confirmation: { deadline: 15s, stable: 5s }", &documents)
+    };
+    let cluster = Cluster::with(3, &services("/run/db-one"));
+    wait_until_confirmed(&cluster);
+    cluster.push("n3", &services("/run/db-two"), "").ok();
+    wait_until_status_contains(&cluster, "was rolled back: .*web: it fails its health check");
+}
+
+#[test]
+fn a_second_commit_does_not_hide_a_bad_move() {
+    let services = |node: &str, other: &str| {
+        let web = format!("agent: \"ocf:heartbeat:Dummy\", nodes: [{node}], params: {{ state: /run/web/state }}");
+        let documents = [dummy("d0", other, ""), document("Resource", "web", &web)];
+        manifests_with("confirmation: { deadline: 15s, stable: 1s }", &documents)
+    };
+    let cluster = Cluster::new(3);
+    cluster.lab.node("n1").sh("mkdir /run/web").ok();
+    cluster.push_and_settle(&services("n1", "/run/one"));
+    wait_until_confirmed(&cluster);
+    cluster.push("n3", &services("n2", "/run/one"), "").ok();
+    wait_until_status_contains(&cluster, "hafen rolls the commit back");
+    cluster.push("n3", &services("n2", "/run/two"), "").ok();
+    wait_for_command(&cluster, "n1", "test -e /run/web/state");
+}
