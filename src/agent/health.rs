@@ -17,6 +17,7 @@ pub const MAX_PARALLEL_HEALTH_CHECKS: usize = 16;
 pub const DELAY_AFTER_RELOAD: Duration = Duration::from_secs(1);
 /// The exit statuses with which a shell says that a program is not executable or does not exist (POSIX).
 const SHELL_CANNOT_RUN_STATUSES: [i32; 2] = [126, 127];
+const MAX_PLAIN_WORD_LEN: usize = "healthcheck".len();
 /// The errors that show a lack of resources on this node, and not a fault of the service.
 const LOCAL_ERRORS: [Errno; 4] = [Errno::EMFILE, Errno::ENFILE, Errno::ENOMEM, Errno::ENOBUFS];
 
@@ -101,9 +102,18 @@ async fn get(url: &str) -> HealthCheckResult {
         Ok(response) if response.status().is_success() || response.status().is_redirection() => {
             HealthCheckResult::Passed
         }
+        Ok(response) if response.status() == reqwest::StatusCode::NOT_FOUND && is_plain_path(response.url().path()) => {
+            HealthCheckResult::Failed(format!("HTTP status {} for {}", response.status(), response.url().path()))
+        }
         Ok(response) => HealthCheckResult::Failed(format!("HTTP status {}", response.status())),
         Err(error) => result_of_network_error(&error.without_url()),
     }
+}
+
+/// Any other path may have a token in it.
+fn is_plain_path(path: &str) -> bool {
+    let mut words = path.split(['/', '-', '_', '.']);
+    words.all(|word| word.len() <= MAX_PLAIN_WORD_LEN && word.chars().all(|c| c.is_ascii_lowercase()))
 }
 
 fn result_of_network_error(mut error: &(dyn std::error::Error + 'static)) -> HealthCheckResult {

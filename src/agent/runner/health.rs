@@ -5,6 +5,7 @@
 //! monitors instead. Probes and stops ignore the check, so its failure never shows that a service is stopped. A check that
 //! cannot be run changes no outcome, and is reported as a warning.
 
+use super::listening_ports;
 use super::roles::FAILED_PROMOTED;
 use super::{AgentRunner, RunnerInner};
 use crate::health::{self, DELAY_AFTER_RELOAD, HealthCheckResult, RETRY_INTERVAL, WhyNotRun};
@@ -125,6 +126,9 @@ impl RunnerInner {
     /// Runs an action without installing files, and then the health check that the action needs.
     pub(super) async fn run_with_health_check(&self, request: &AgentRequest) -> AgentOutcome {
         let started_at = Instant::now();
+        let may_open_ports = request.health.is_some()
+            && matches!(request.kind, ActionKind::Start | ActionKind::Promote | ActionKind::Reload);
+        let ports_before = if may_open_ports { listening_ports::read() } else { BTreeSet::new() };
         let outcome = self.run_and_check_role(request).await;
         let check = self.health_check_for(request);
         if check.is_none() || matches!(request.kind, ActionKind::Start | ActionKind::Stop) {
@@ -138,10 +142,10 @@ impl RunnerInner {
         let failure = match request.kind {
             ActionKind::Monitor if request.health.as_ref().is_some_and(|check| check.interval.is_some()) => None,
             ActionKind::Monitor => self.check_health_for_monitor(request, &check).await,
-            ActionKind::Start | ActionKind::Promote => self.wait_until_healthy(request, deadline).await,
+            ActionKind::Start | ActionKind::Promote => self.wait_until_healthy(request, deadline, &ports_before).await,
             ActionKind::Reload => {
                 tokio::time::sleep_until(deadline.min(Instant::now() + DELAY_AFTER_RELOAD)).await;
-                self.wait_until_healthy(request, deadline).await
+                self.wait_until_healthy(request, deadline, &ports_before).await
             }
             ActionKind::Probe
             | ActionKind::Stop
@@ -201,7 +205,12 @@ impl RunnerInner {
     }
 
     /// Repeats the check while it fails. Returns why the action fails, if the deadline passes or the service ends.
-    async fn wait_until_healthy(&self, request: &AgentRequest, deadline: Instant) -> Option<String> {
+    async fn wait_until_healthy(
+        &self,
+        request: &AgentRequest,
+        deadline: Instant,
+        ports_before: &BTreeSet<u16>,
+    ) -> Option<String> {
         let mut last_reason = None;
         loop {
             let check = self.health_check_for(request)?;
@@ -218,7 +227,17 @@ impl RunnerInner {
             };
             if Instant::now() + RETRY_INTERVAL >= deadline {
                 let timeout = super::timeouts::describe(request);
-                return Some(format!("the health check {} did not pass in time ({timeout}): {reason}", check.method));
+                let mut failure =
+                    format!("the health check {} did not pass in time ({timeout}): {reason}", check.method);
+                // A guest has ports of its own.
+                if reason.contains("connection refused")
+                    && !request.definition.resource.agent.is_guest()
+                    && let Some(port) = check.method.port()
+                    && let Some(hint) = listening_ports::describe_missing(port, ports_before, &listening_ports::read())
+                {
+                    failure += &format!("; {hint}");
+                }
+                return Some(failure);
             }
             // A guest may take ten minutes to boot, and one that hangs in its boot must not resist a power-off or a
             // drain for that long.

@@ -18,6 +18,7 @@ mod guests;
 mod health;
 mod interrupted;
 mod libraries;
+mod listening_ports;
 mod locks;
 mod mounts;
 mod replication;

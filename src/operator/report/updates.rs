@@ -3,7 +3,8 @@
 use crate::types::{ProblemKind, UpdateView};
 use hafen_model::{NodeId, UpdateObstacle};
 use hafen_plan::RollingUpdate;
-use hafen_state::State;
+use hafen_state::deploy::rollout::reason_with_failure;
+use hafen_state::{State, UpdateHalt, UpdateHaltCause};
 
 pub(super) fn update_view(state: &State, update: &RollingUpdate) -> UpdateView {
     let halt = state.update_halt(&update.clone);
@@ -13,7 +14,7 @@ pub(super) fn update_view(state: &State, update: &RollingUpdate) -> UpdateView {
         in_progress: names(&update.in_progress),
         queued: names(&update.queued),
         halted_on: halt.map(|halt| halt.node.to_string()),
-        halt_reason: halt.map(ToString::to_string),
+        halt_reason: halt.map(|halt| reason_with_failure(halt.to_string(), failure_behind(state, halt))),
     };
     // The failed instance may have no placement, or may run again with its previous files.
     if let Some(node) = &view.halted_on
@@ -24,6 +25,13 @@ pub(super) fn update_view(state: &State, update: &RollingUpdate) -> UpdateView {
         view.in_progress.push(node.clone());
     }
     view
+}
+
+fn failure_behind(state: &State, halt: &UpdateHalt) -> Option<String> {
+    let mut records = state.history.iter().filter(|(_, record)| record.fail_count > 0);
+    let (_, record) = records.find(|(key, _)| key.instance.resource == halt.resource && key.node == halt.node)?;
+    (halt.cause == UpdateHaltCause::Failed)
+        .then(|| crate::single_line(record.last_failure.trim_end_matches([':', ' '])))
 }
 
 /// The problem of an update that does not continue by itself.

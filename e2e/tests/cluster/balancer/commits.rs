@@ -45,7 +45,7 @@ const COMMITS: [Commit; 34] = [
     (SITE, "90/24]", "90/24, 10.87.0.90/24]", Refused("no network interface is in the subnet of 10.87.0.90")),
     (SITE, "[10.77.0.90/24]", "[{ ip: 10.77.0.90/24, interface: eht0 }]", Refused("no interface `eht0`")),
     (SITE, "90/24]", "90/24, 10.77.0.200/24]", Refused("answers for 10.77.0.200")),
-    (SITE, "9000/", "9000/healthz", Refused("fails its new `health`: HTTP status 404")),
+    (SITE, "9000/", "9000/healthz", Refused("fails its new `health`: HTTP status 404 Not Found for /healthz")),
     (MANIFEST, "10.77.0.80", "10.87.0.80", Refused("the subnet of 10.87.0.80")),
     (MANIFEST, "/health", "/missing", Refused("the new check of shop")),
     (MANIFEST, "port: 8080", "port: 8081", Refused("the new check of shop")),

@@ -31,6 +31,9 @@ const MAX_REBOOT_MS: u64 = 5 * 60 * 1000;
 /// allow a promotion.
 const PROMOTION_GRACE_MS: u64 = 60_000;
 
+/// How long after a commit a probe may take before the wait for it counts as a problem.
+const PROBE_GRACE_MS: u64 = 10_000;
+
 /// The root causes, the worst first.
 pub(super) fn root_causes(detector: &ProblemDetector<'_>) -> Vec<Problem> {
     let state = detector.input.state;
@@ -55,6 +58,9 @@ pub(super) fn root_causes(detector: &ProblemDetector<'_>) -> Vec<Problem> {
     let mut rows_by_cause: BTreeMap<RootCause, Vec<&ResourceView>> = BTreeMap::new();
     for row in rows {
         let cause = finder.root_cause_of(row);
+        if finder.is_probe_after_commit(cause) {
+            continue;
+        }
         causes.push(cause);
         rows_by_cause.entry(cause).or_default().push(row);
     }
@@ -156,6 +162,21 @@ impl<'a> RootCauseFinder<'a> {
             },
             Verdict::Keep | Verdict::Act | Verdict::Other => false,
         }
+    }
+
+    /// Each new or changed service waits for such a probe.
+    fn is_probe_after_commit(&self, cause: RootCause<'a>) -> bool {
+        let (RootCause::Instance(name), Some(target)) = (cause, &self.detector.input.state.target) else {
+            return false;
+        };
+        let row = self.blocked_or_waiting_rows[name];
+        let HeldUp::Node { name: node, .. } = &row.verdict.held_up else { return false };
+        let (state, node) = (self.detector.input.state, NodeId::from(node.as_str()));
+        row.verdict.verdict == Verdict::Wait
+            && state.is_online(&node)
+            && state.awaits_probe(&row.resource().into(), &node)
+            && state.rollout.excused_until_effective.is_some()
+            && self.detector.input.now_ms() < target.accepted_ms + PROBE_GRACE_MS
     }
 
     /// Finds the root cause of a blocked or waiting instance, by following its dependencies until one waits for no
