@@ -24,6 +24,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A new version may fail some time after its start. Later failures are not blamed on it.
 const NEW_TARGET_MS: u64 = 60 * 60 * 1000;
 
+/// How a node reports that a service has failed with both versions of its files.
+const WITH_PREVIOUS_CONFIG: &str = "with the previous config: ";
+
 /// A server may test its memory for minutes.
 const MAX_REBOOT_MS: u64 = 5 * 60 * 1000;
 
@@ -364,8 +367,7 @@ fn recorded_failures(state: &State, is_selected: impl Fn(&ClaimKey) -> bool) -> 
 /// The problem that these failures keep an instance from running. None if there is no failure.
 fn rollback_for(state: &State, resource: &ResourceId) -> Option<RollbackBy> {
     let (spec, last_good, target) = (state.spec()?, state.last_good_spec()?, state.target.as_ref()?);
-    let may_be_renamed = last_good.resources.keys().any(|name| !spec.resources.contains_key(name));
-    let has_run_before = last_good.resources.contains_key(resource) || may_be_renamed;
+    let has_run_before = last_good.resources.contains_key(resource);
     let is_new = state.rollout.excused_until_effective.is_some() || state.now_ms < target.accepted_ms + NEW_TARGET_MS;
     match &state.rollout.trial {
         Trial::On { is_rollback: false, excused, .. } if !excused.contains(resource) => Some(RollbackBy::Cluster),
@@ -414,7 +416,9 @@ fn failure_problem(state: &State, instance: &str, failures: &[RecordedFailure<'_
         return Some(Problem { since_ms, ..kind.into() });
     }
     let file_status = spec.and_then(|spec| state.last_file_status(spec, &resource.into(), &key.node));
-    let rollback = rollback_for(state, resource);
+    // A rollback would bring back the files with which it has failed too.
+    let has_tried_previous_files = latest_failure.history.last_failure.contains(WITH_PREVIOUS_CONFIG);
+    let rollback = if has_tried_previous_files { None } else { rollback_for(state, resource) };
     let kind = ProblemKind::InstanceFailed {
         has_previous_config: matches!(file_status, Some(FileStatus::Refused(_))),
         rollback,
