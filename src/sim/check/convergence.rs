@@ -65,7 +65,9 @@ impl Sim {
         if !state.notices.is_empty() {
             return Some(format!("notices are left: {:?}", state.notices));
         }
-        if let Trial::On { until_ms, .. } = state.rollout.trial {
+        if let Trial::On { until_ms, .. } = state.rollout.trial
+            && !self.is_update_stalled_by_lost_host()
+        {
             return Some(format!("the target is on trial, until {until_ms} of {}", state.now_ms));
         }
         for node in state.nodes.values() {
