@@ -357,10 +357,17 @@ impl Work<'_> {
     pub(super) fn fail_suspended_drbd_writes(&self) -> GuestResult {
         for volume in self.local_drbd_disks() {
             if self.host.drbd_status(&volume)?.is_some_and(|drbd_status| drbd_status.is_suspended) {
-                self.host.drbd(&volume, DrbdRequest::FailBlockedWrites)?;
+                self.fail_blocked_writes(&volume)?;
             }
         }
         Ok(())
+    }
+
+    fn fail_blocked_writes(&self, volume: &GuestVolume) -> GuestResult {
+        // A peer that returns just now would take the further writes of the file system, and the copies would diverge.
+        // Ignore an error: the stop must go on.
+        self.host.drbd(volume, DrbdRequest::Disconnect).ok();
+        self.host.drbd(volume, DrbdRequest::FailBlockedWrites)
     }
 
     /// Makes this node DRBD secondary for all disks of the guest. The guest's process must be gone.
@@ -378,7 +385,7 @@ impl Work<'_> {
             return Ok(());
         };
         if drbd_status.is_suspended {
-            self.host.drbd(volume, DrbdRequest::FailBlockedWrites)?;
+            self.fail_blocked_writes(volume)?;
         }
         self.host.drbd(volume, DrbdRequest::Demote)?;
         if drbd_status.allows_two_primaries {

@@ -142,6 +142,7 @@ case_blocked_writes() {
     on $ACTIVE 'pkill -KILL -x mariadbd'
     wait_for "the volume has stopped" on $ACTIVE "! grep -q ' $DATA ' /proc/mounts && drbdsetup status | grep -q role:Secondary"
     [ "$(acknowledged $ACTIVE)" = "$count" ] || fail "a write that the peer lacks was reported as done"
+    wait_for "the handler ends with its resource" on $ACTIVE "! pgrep -f 'shims/hafen-fence-pee[r]'"
     rm "$RUN/switch-is-down"
     recover
 }

@@ -13,7 +13,7 @@ use crate::command::CommandFailure;
 use crate::mounts::BlockDevice;
 use crate::redact::redact;
 use hafen_fs::FileMode;
-use hafen_guest::{DrbdDiskState, DrbdEvent, DrbdFencePeerVerdict, DrbdPeer, DrbdRequest, DrbdStatus, GuestVolume};
+use hafen_guest::{DrbdDiskState, DrbdEvent, DrbdPeer, DrbdRequest, DrbdStatus, GuestVolume};
 use hafen_model::Digest;
 use hafen_model::spec::guest::{DiskLocation, SizeMib, device_link_path};
 use std::io;
@@ -24,35 +24,8 @@ use std::time::Duration;
 /// A stop of the disk's user waits for this test, which is repeated until it passes.
 const PORT_TEST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The name of the script that DRBD runs as its `fence-peer` handler. It is installed next to hafen's replacements for
-/// Pacemaker's tools.
-pub const FENCE_PEER_HANDLER: &str = "hafen-fence-peer";
-
-/// The environment variable in which DRBD tells a handler the name of its resource.
-pub const DRBD_RESOURCE_VARIABLE: &str = "DRBD_RESOURCE";
 /// The DRBD resource of a guest's disk is named by this prefix and the disk's id.
 pub const GUEST_DRBD_PREFIX: &str = "hafen-";
-
-/// The exit code with which `hafen shim hafen-fence-peer` passes a verdict to the handler script. The codes differ from
-/// those of hafen's own errors, after which the script asks again.
-pub fn fence_peer_exit_code(verdict: DrbdFencePeerVerdict) -> u8 {
-    match verdict {
-        DrbdFencePeerVerdict::ResumeWrites => 40,
-        DrbdFencePeerVerdict::Refuse => 41,
-        DrbdFencePeerVerdict::AskAgain => 42,
-    }
-}
-
-/// The text of the script that DRBD runs as its `fence-peer` handler. Exit code 4 tells DRBD that the peer's disk is
-/// outdated, so writes resume. DRBD does not know exit code 20, so writes stay blocked.
-pub fn fence_peer_script(binary: &str) -> String {
-    let resume_writes_code = fence_peer_exit_code(DrbdFencePeerVerdict::ResumeWrites);
-    let refuse_code = fence_peer_exit_code(DrbdFencePeerVerdict::Refuse);
-    format!(
-        "#!/bin/sh\nwhile :; do\n  '{binary}' shim {FENCE_PEER_HANDLER} \"${{DRBD_RESOURCE#{GUEST_DRBD_PREFIX}}}\"\n  \
-         case $? in {resume_writes_code}) exit 4 ;; {refuse_code}) exit 20 ;; esac\n  sleep 0.3\ndone\n"
-    )
-}
 
 fn drbd_resource_name(volume: &GuestVolume) -> String {
     format!("{GUEST_DRBD_PREFIX}{}", volume.id)

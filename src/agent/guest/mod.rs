@@ -11,6 +11,7 @@ mod drbd;
 mod drbd_config;
 mod drives;
 mod error;
+mod fence_peer;
 mod free_space;
 pub mod guest_agent;
 pub mod host_check;
@@ -23,10 +24,9 @@ pub mod storage;
 mod tpm;
 mod volumes;
 
-pub use drbd::{
-    DRBD_RESOURCE_VARIABLE, FENCE_PEER_HANDLER, GUEST_DRBD_PREFIX, fence_peer_exit_code, fence_peer_script,
-};
+pub use drbd::GUEST_DRBD_PREFIX;
 pub use error::HostError;
+pub use fence_peer::{DRBD_RESOURCE_VARIABLE, FENCE_PEER_HANDLER, fence_peer_exit_code, fence_peer_script};
 pub use libvirt::GuestConsole;
 
 use super::cgroup::ActionCgroupHandle;

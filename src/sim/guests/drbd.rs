@@ -395,7 +395,10 @@ impl Sim {
                     replica.discards_data_on_connect = discard;
                 });
             }
-            (DrbdRequest::Disconnect, Some(_)) => {
+            (DrbdRequest::Disconnect, Some(device)) => {
+                if device.is_primary && device.peer.is_some() {
+                    self.handle_drbd_peer_loss(host);
+                }
                 self.update_drbd(host, |replica, _| {
                     replica.peer = None;
                     replica.is_standalone = true;

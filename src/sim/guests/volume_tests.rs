@@ -365,3 +365,14 @@ fn lost_answers_of_the_log_do_not_fail_the_first_start() {
         });
     }
 }
+
+#[test]
+fn a_primary_whose_writes_were_failed_does_not_write_to_a_peer_that_returns() {
+    let mut sim = sim_with_synced_volume();
+    sim.inject_fault(Fault::Isolated { host: COPY_SOURCE, duration_ms: 30_000 });
+    run_until_condition(&mut sim, |sim| {
+        sim.hosts[COPY_SOURCE].hypervisor.drbd.is_some_and(|device| device.is_detached)
+    });
+    assert!(sim.drbd_status(COPY_SOURCE).unwrap().is_standalone);
+    converge(&mut sim);
+}
