@@ -126,6 +126,7 @@ impl LeaderDuties {
         self.last_plan_inputs = None;
         self.clock = ClusterClock::default();
         self.failure_detector.forget_reports();
+        self.trial_tracker = TrialTracker::default();
         out.proposals.propose_as_leader(Command::LeaderStart {
             node: cx.node().clone(),
             incarnation: cx.incarnation().clone(),

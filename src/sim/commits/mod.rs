@@ -6,6 +6,8 @@
 mod switchover_tests;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod trial_tests;
 
 use super::check::Invariant;
 use super::faults::Fault;
