@@ -134,6 +134,24 @@ fn failing_requests_halt_an_update_also_after_the_turn_and_in_the_last_one() {
 }
 
 #[test]
+fn a_short_outage_of_a_dependency_in_the_last_turn_rolls_nothing_back() {
+    let cases = [
+        ("n3", 27_000, SymptomKind::CheckKeepsFailing, false),
+        ("n3", 27_000, SymptomKind::RequestsFail, true),
+        ("n2", 15_000, SymptomKind::CheckKeepsFailing, true),
+    ];
+    for (node, after_ms, symptom, is_rolled_back) in cases {
+        let mut sim = running_clone_with_min_healthy(confirmation(30, 1), Duration::from_secs(10));
+        run_until_condition(&mut sim, |sim| is_confirmed(sim));
+        push_new_version(&mut sim);
+        run_for(&mut sim, after_ms);
+        show_symptom(&mut sim, node, symptom);
+        run_until_condition(&mut sim, |sim| is_confirmed(sim));
+        assert_eq!(!sim.newest_state().rollout.rolled_back.is_empty(), is_rolled_back, "{symptom:?} on {node}");
+    }
+}
+
+#[test]
 fn a_healthy_turn_may_outlast_the_deadline() {
     let mut sim = running_clone_with_min_healthy(confirmation(5, 1), Duration::from_secs(10));
     run_until_condition(&mut sim, |sim| is_confirmed(sim));

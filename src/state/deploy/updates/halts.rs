@@ -4,8 +4,9 @@
 //! newer files arrive. It does not expire with the failure that caused it, unless the previous version shares that.
 
 use crate::apply::ApplyContext;
+use crate::deploy::rollout::Trial;
 use crate::{
-    AlarmCause, Claim, Feature, FileReportInvalidation, OperationHistory, OperationReport, State, SymptomKind,
+    AlarmCause, Claim, ClaimKey, Feature, FileReportInvalidation, OperationHistory, OperationReport, State, SymptomKind,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, FileStatus, LogIndex, NodeId, ResourceId, Spec};
@@ -92,6 +93,7 @@ impl State {
             if let Some(symptom) = self.worst_symptom(key)
                 && symptom.halts_update()
                 && self.has_had_turn(spec, key)
+                && !(self.is_last_turn_on_trial(spec, clone, resource) && self.may_have_other_cause(key, symptom))
             {
                 return Some(UpdateHaltCause::Unhealthy(symptom));
             }
@@ -127,6 +129,22 @@ impl State {
         // A start that could not be run leaves no claim behind.
         let mut history = self.history_on(resource, node);
         history.any(|record| record.start_failed && record.retry_ms > self.now_ms).then_some(UpdateHaltCause::Failed)
+    }
+
+    /// Whether other instances have passed their turn, and none is left to update. A halt would then protect nothing, and
+    /// no previous version could show that the cause of a symptom is elsewhere. So the deadline of the trial decides.
+    fn is_last_turn_on_trial(&self, spec: &Spec, clone: &ResourceId, resource: &ResourceId) -> bool {
+        let Some(update) = self.updates.get(clone) else { return false };
+        self.has(Feature::TrialsAskClients)
+            && matches!(self.rollout.trial, Trial::On { .. })
+            && !self.has_outdated_instance(spec, clone)
+            && self.claims_of(resource).any(|(key, claim)| claim.is_running() && !update.unverified.contains(&key.node))
+    }
+
+    /// False if only this instance answers with errors. Clients keep getting those, because its check passes.
+    fn may_have_other_cause(&self, key: &ClaimKey, symptom: SymptomKind) -> bool {
+        symptom != SymptomKind::RequestsFail
+            || self.symptoms().any(|other| other.key.instance.resource == key.instance.resource && other.key != *key)
     }
 
     fn history_on<'a>(
