@@ -48,6 +48,7 @@ mod yaml;
 mod tests;
 
 pub use address::service_of_address;
+pub use balancers::conditions::hosts_of_routes;
 pub use canonical::{FormatFileError, format_file};
 pub use check::fencing::PLACEHOLDER_DOMAIN;
 pub use check::signatures::SignersFile;

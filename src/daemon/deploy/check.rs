@@ -6,6 +6,7 @@
 use super::git::{GitError, run_git};
 use super::node_checks::check_on_nodes;
 use super::refusal::PushRefusal;
+use super::revert::overlap_with_rollback;
 use super::revision::read_manifests;
 use super::worker::{self, CheckResult, Requester, WorkerError};
 use crate::shared::Daemon;
@@ -153,6 +154,12 @@ pub(crate) async fn check_pushed_revision(daemon: &Daemon, request: &PushRequest
         }
         Err(error @ (WorkerError::Busy | WorkerError::Failed(_))) => return Err(error.into()),
     };
+    // The comparison fails for a commit that moves the manifests, which is no reason to refuse it.
+    if let Some(plan) = &mut manifests.plan
+        && let Ok(overlap) = overlap_with_rollback(&repo, &state, &revision).await
+    {
+        plan.warnings.extend(overlap.warning());
+    }
     if manifests.refusal.is_none()
         && let Some(spec) = &manifests.spec
     {

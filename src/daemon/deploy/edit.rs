@@ -102,8 +102,7 @@ pub(super) async fn submit_commit(
     let mut is_approved = false;
     if let Some(plan) = &mut view.check.plan {
         if let Some(tip) = &state.rollout.git_tip {
-            let overlap = overlap_with_rollback(daemon, state, &revision).await.map_err(ApiError::internal)?;
-            plan.warnings.extend(overlap.warning());
+            let overlap = overlap_with_rollback(daemon.repo(), state, &revision).await.map_err(ApiError::internal)?;
             if refusal.is_none() && overlap.applies_all_again() && !checked_revision.options.allow_held {
                 refusal = Some(PushRefusal::BuildsOnRolledBackCommit { tip: tip.clone() });
             }

@@ -1,4 +1,4 @@
-//! Deals with the commits that stay on `main` after a rollback: reverts them, and finds out whether an edit fixes them.
+//! Deals with the commits that stay on `main` after a rollback: reverts them, and finds out whether a commit fixes them.
 //!
 //! A revert restores only this cluster's files, because other clusters may share the repository. Its commit passes the
 //! same checks as an edit, and takes the same way to the cluster or the forge.
@@ -66,13 +66,13 @@ pub(crate) async fn apply_revert(
 
 /// Compares a new commit on top of `main` with the commits that were rolled back.
 pub(super) async fn overlap_with_rollback(
-    daemon: &Daemon,
+    repo: &Repo,
     state: &State,
     revision: &Revision,
 ) -> Result<RollbackOverlap, GitError> {
     let Some(rollback) = Rollback::of(state) else { return Ok(RollbackOverlap::default()) };
     let revision = revision.clone();
-    run_git(daemon.repo(), move |repo| {
+    run_git(repo, move |repo| {
         let read_files = |revision| read_manifests(repo, revision, &rollback.manifest_dir).map(|tree| tree.files);
         Ok(RollbackOverlap::new(&read_files(&rollback.target)?, &read_files(&rollback.tip)?, &read_files(&revision)?))
     })

@@ -1,7 +1,11 @@
 //! The conditions by which HAProxy chooses a route. The most specific one wins, whatever the order in the document.
 
 use crate::schema::balancer::RawRoute;
+use hafen_model::{ParamValue, Params};
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+const EXACT_HOST_TEST: &str = " -i -m str ";
 
 /// More specific conditions compare as less.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +46,27 @@ pub(super) fn of_route(route: &RawRoute) -> Vec<Condition> {
     conditions
 }
 
+/// The hosts without a wildcard by which a Balancer chooses routes. A spec has them only in the conditions, among the
+/// parameters of the Balancer's files.
+pub fn hosts_of_routes(params: &Params) -> BTreeSet<&str> {
+    let mut hosts = BTreeSet::new();
+    let mut pending_values = Vec::from_iter(params.0.iter().map(|(_, value)| value));
+    while let Some(value) = pending_values.pop() {
+        match value {
+            ParamValue::List(items) => pending_values.extend(items),
+            ParamValue::Map(fields) => pending_values.extend(fields.0.iter().map(|(_, value)| value)),
+            ParamValue::Text(text) => hosts.extend(exact_host_in(text)),
+            ParamValue::Null | ParamValue::Bool(_) | ParamValue::Integer(_) | ParamValue::Float(_) => {}
+        }
+    }
+    hosts
+}
+
+fn exact_host_in(condition: &str) -> Option<&str> {
+    let (_, rest) = condition.split_once(EXACT_HOST_TEST)?;
+    rest.split(' ').next()
+}
+
 impl HostPattern {
     fn new(host: &str) -> Self {
         let host = host.to_ascii_lowercase();
@@ -56,7 +81,7 @@ impl Condition {
     /// The words after `if`. `host_sample` is the expression for the name that the client has asked for.
     pub fn to_haproxy(&self, host_sample: &str) -> String {
         let host_test = match &self.host {
-            HostPattern::Exact(host) => Some(format!("{{ {host_sample} -i -m str {host} }}")),
+            HostPattern::Exact(host) => Some(format!("{{ {host_sample}{EXACT_HOST_TEST}{host} }}")),
             HostPattern::Wildcard { suffix, .. } => Some(format!("{{ {host_sample} -i -m end {suffix} }}")),
             HostPattern::Any => None,
         };

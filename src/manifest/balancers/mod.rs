@@ -2,7 +2,7 @@
 //! gates to backends and addresses, and `check` validates them. This file converts them to the model.
 
 pub mod check;
-mod conditions;
+pub mod conditions;
 pub mod expand;
 mod fields;
 pub mod gates;

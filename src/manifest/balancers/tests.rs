@@ -106,6 +106,13 @@ fn a_basic_balancer_gets_the_file_of_release_0_3_and_needs_no_upgrade() {
 }
 
 #[test]
+fn the_hosts_of_routes_are_found_in_the_spec() {
+    let spec = load_spec(&manifest_files(&backends(), &route("host: ['*.a.org', B.org, c.org], path: /d")));
+    let params = &spec.files.of_resource(&"shop".into()).unwrap().parts[0].params;
+    assert_eq!(crate::hosts_of_routes(params), ["b.org", "c.org"].into());
+}
+
+#[test]
 fn the_most_specific_host_wins_and_then_the_longest_path() {
     let conditions = [
         "path: /a/b/c",

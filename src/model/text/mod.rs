@@ -3,6 +3,7 @@
 
 pub mod error;
 pub mod excerpt;
+pub mod names;
 pub mod output;
 pub(crate) mod parse_error;
 pub mod redact;

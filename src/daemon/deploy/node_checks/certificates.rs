@@ -5,7 +5,7 @@ use crate::peer::{PeerCall, PeerMethod};
 use crate::shared::Daemon;
 use hafen_agent::{Certificate, CertificateValidity};
 use hafen_api::format::format_timestamp;
-use hafen_api::report::text::join_names;
+use hafen_api::report::text::{join_first_names, join_names};
 use hafen_model::{Balancer, NodeId, ResourceId, SecretRefs, Spec};
 use hafen_net::RequestRetryPolicy;
 use hafen_state::State;
@@ -26,6 +26,9 @@ pub(crate) struct CertificateChange {
     /// Only the first change of a Balancer has this.
     #[serde(default)]
     lost_names: LostNames,
+    /// The names of the next certificate. Earlier releases do not send them.
+    #[serde(default)]
+    names: BTreeSet<String>,
 }
 
 /// The names that a Balancer serves now, and for which it would have no certificate.
@@ -75,6 +78,7 @@ impl PeerCall for ReadCertificates {
                     installed: installed.get(&index).map(|installed| installed.validity),
                     next: certificate.validity,
                     lost_names: std::mem::take(&mut lost_names),
+                    names: certificate.names,
                 });
             }
         }
@@ -88,8 +92,11 @@ pub(super) async fn check_certificates(daemon: &Daemon, spec: &Spec, state: &Sta
     let now_ms = hafen_net::clock::wall_ms();
     let mut nodes_by_change: BTreeMap<CertificateChange, Vec<&str>> = BTreeMap::new();
     let mut losses = BTreeSet::new();
+    let mut certificates_by_balancer: BTreeMap<ResourceId, Vec<Certificate>> = BTreeMap::new();
     for (node, changes) in answers {
         for mut change in changes {
+            let certificate = Certificate { validity: change.next, names: std::mem::take(&mut change.names) };
+            certificates_by_balancer.entry(change.balancer.clone()).or_default().push(certificate);
             losses.insert((change.balancer.clone(), std::mem::take(&mut change.lost_names)));
             if !change.next.includes(now_ms) {
                 nodes_by_change.entry(change).or_default().push(node.as_str());
@@ -104,6 +111,14 @@ pub(super) async fn check_certificates(daemon: &Daemon, spec: &Spec, state: &Sta
                 "if that is intended, add the new one to the list `tls`, and remove the previous one in a later push";
             findings.refuse(spec, &balancer, format!("{message}, because the new one is for other names; {advice}"));
         } else {
+            findings.warn(spec, &balancer, message);
+        }
+    }
+    for (balancer, certificates) in certificates_by_balancer {
+        let parts = spec.files.of_resource(&balancer).into_iter().flat_map(|file_set| &file_set.parts);
+        let hosts = parts.flat_map(|part| hafen_manifest::hosts_of_routes(&part.params));
+        if let Some(hosts) = join_first_names(hosts_without_certificate(hosts, &certificates)) {
+            let message = format!("{balancer} has a route for {hosts}, but no certificate; add one to the list `tls`");
             findings.warn(spec, &balancer, message);
         }
     }
@@ -123,6 +138,14 @@ pub(super) async fn check_certificates(daemon: &Daemon, spec: &Spec, state: &Sta
         }
     }
     findings
+}
+
+/// Empty if the names of the certificates are not known.
+fn hosts_without_certificate<'a>(hosts: impl Iterator<Item = &'a str>, certificates: &[Certificate]) -> Vec<&'a str> {
+    if certificates.iter().all(|certificate| certificate.names.is_empty()) {
+        return Vec::new();
+    }
+    hosts.filter(|host| !certificates.iter().any(|certificate| certificate.covers(host))).collect()
 }
 
 fn requests<'a>(spec: &'a Spec, state: &State) -> BTreeMap<&'a NodeId, SecretsByBalancer> {
@@ -148,6 +171,17 @@ mod tests {
         let validity = CertificateValidity { begins_ms: 0, expires_ms: 1 };
         let names_of = |list: &&str| list.split_whitespace().map(str::to_owned).collect();
         lists.iter().map(|list| Certificate { validity, names: names_of(list) }).enumerate().collect()
+    }
+
+    #[test]
+    fn a_route_needs_a_certificate_for_its_host() {
+        let missing = |lists: &[&str]| {
+            let certificates = Vec::from_iter(certificates(lists).into_values());
+            hosts_without_certificate(["api.shop.test", "wiki.test"].into_iter(), &certificates)
+        };
+        assert_eq!(missing(&["*.shop.test"]), ["wiki.test"]);
+        assert!(missing(&["*.shop.test", "wiki.test"]).is_empty());
+        assert!(missing(&[""]).is_empty());
     }
 
     #[test]
