@@ -123,11 +123,20 @@ fn result_of_network_error(mut error: &(dyn std::error::Error + 'static)) -> Hea
     let Some(errno) = error.downcast_ref::<io::Error>().and_then(io::Error::raw_os_error).map(Errno::from_raw) else {
         return HealthCheckResult::Failed(error.to_string());
     };
-    let reason = errno.desc().to_lowercase();
+    let reason = describe_errno(errno);
     if LOCAL_ERRORS.contains(&errno) {
         return HealthCheckResult::NotRun(WhyNotRun::Local(reason));
     }
     HealthCheckResult::Failed(reason)
+}
+
+fn describe_errno(errno: Errno) -> String {
+    errno.desc().to_lowercase()
+}
+
+/// Whether this reason of a failed check says that nothing listens on its port.
+pub(crate) fn is_connection_refused(reason: &str) -> bool {
+    reason == describe_errno(Errno::ECONNREFUSED)
 }
 
 #[cfg(test)]

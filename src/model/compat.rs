@@ -72,6 +72,18 @@ pub fn split_quoted_output(message: &str) -> (&str, Option<&str>) {
     }
 }
 
+const WITH_PREVIOUS_CONFIG: &str = "with the previous config: ";
+
+/// The output of an action that has failed with the new config files of its service, and then with the previous ones.
+pub fn failure_with_both_configs(with_new: &str, with_previous: &str) -> String {
+    format!("with the new config: {with_new}\n{WITH_PREVIOUS_CONFIG}{with_previous}")
+}
+
+/// Whether a stored failure message quotes the result of [`failure_with_both_configs`].
+pub fn is_failure_with_both_configs(text: &str) -> bool {
+    text.contains(WITH_PREVIOUS_CONFIG)
+}
+
 /// The start of the outcome of an action whose agent answered "not installed".
 pub const NOT_INSTALLED_OUTCOME: &str = "says it is not installed";
 

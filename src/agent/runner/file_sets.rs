@@ -9,6 +9,7 @@ use crate::files::LocalFileHost;
 use hafen_files::{
     FileError, FileJobResult, FileResult, FileSetProblem, Installer, Job, LoadedFilesDigest, check_file_sets,
 };
+use hafen_model::compat::failure_with_both_configs;
 use hafen_model::{
     ActionFileHandling, ActionKind, AgentOutcome, AgentRequest, Balancer, ExecStatus, FileSetId, FileSets, OnChange,
     ResourceId, Role, SecretRefs, ServicePlacements,
@@ -207,8 +208,7 @@ impl RunnerInner {
         let records = self.file_host.store.records(&(&request.instance.resource).into()).unwrap_or_default();
         let Some(failure_with_newest) = records.ledger.failure_with_newest() else { return outcome.output.clone() };
         let outcome = AgentOutcome { output: records.ledger.redact(outcome.output.clone()), ..outcome.clone() };
-        let failure = describe_failure(request, &outcome);
-        format!("with the new config: {failure_with_newest}\nwith the previous config: {failure}")
+        failure_with_both_configs(failure_with_newest, &describe_failure(request, &outcome))
     }
 
     async fn install_files(&self, request: &AgentRequest, files: &ActionFileHandling) -> FileResult<LoadedFilesDigest> {

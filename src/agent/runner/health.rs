@@ -230,7 +230,7 @@ impl RunnerInner {
                 let mut failure =
                     format!("the health check {} did not pass in time ({timeout}): {reason}", check.method);
                 // A guest has ports of its own.
-                if reason.contains("connection refused")
+                if health::is_connection_refused(&reason)
                     && !request.definition.resource.agent.is_guest()
                     && let Some(port) = check.method.port()
                     && let Some(hint) = listening_ports::describe_missing(port, ports_before, &listening_ports::read())

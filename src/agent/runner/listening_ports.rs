@@ -19,8 +19,9 @@ pub(super) fn read() -> BTreeSet<u16> {
 
 fn parse_listener(line: &str) -> Option<u16> {
     let fields = Vec::from_iter(line.split_whitespace());
-    let (_, port) = fields.get(1)?.rsplit_once(':')?;
-    u16::from_str_radix(port, 16).ok().filter(|_| fields.get(3) == Some(&LISTENING_STATE))
+    let [_, local_address, _, LISTENING_STATE, ..] = fields[..] else { return None };
+    let (_, port) = local_address.rsplit_once(':')?;
+    u16::from_str_radix(port, 16).ok()
 }
 
 /// `before` has the ports from before the action. None if something listens on the port of the check.

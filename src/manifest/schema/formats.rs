@@ -6,6 +6,7 @@ use hafen_model::spec::guest::SizeMib;
 use hafen_model::spec::window;
 use hafen_model::{AgentRef, CalendarRange, FencingDevice, ParseError, ParseErrorKind, UnixTime, duration};
 use std::net::{IpAddr, Ipv6Addr};
+use std::num::NonZeroU16;
 
 /// The fence agents that are built into hafen, and so need no external program.
 const BUILT_IN_FENCE_AGENTS: [&str; 2] = ["redfish", "watchdog"];
@@ -13,6 +14,7 @@ const BUILT_IN_FENCE_AGENTS: [&str; 2] = ["redfish", "watchdog"];
 const MAX_HOST_LEN: usize = 253;
 /// A SHA-256 digest in base64url.
 const THUMBPRINT_LEN: usize = 43;
+const EXAMPLE_PORT: u16 = 8080;
 
 /// The finding for a string that does not have the format of its field.
 #[derive(Debug, thiserror::Error)]
@@ -109,7 +111,10 @@ pub(super) fn check_format(format: &str, text: &str) -> Result<(), FormatError> 
 
 /// What to write instead of a number or a boolean, where a string with this format is needed.
 pub(super) fn help_for_unquoted(format: &str, text: &str) -> String {
+    let port = text.parse::<NonZeroU16>().map_or(EXAMPLE_PORT, NonZeroU16::get);
     let units: &[&str] = match format {
+        "hafen-host-port" => return format!("write `\"127.0.0.1:{port}\"`"),
+        "hafen-url" => return format!("write `\"http://127.0.0.1:{port}/\"`"),
         "hafen-duration" => &["s", "ms"],
         "hafen-size" => &["MiB", "GiB"],
         _ => &[],

@@ -30,8 +30,8 @@ fn is_accepted(schemas: &ManifestSchemas, schema: &Json, value: &str) -> bool {
     let file = SourceFile { path: String::new(), bytes: format!("value: {value}").into_bytes() };
     let documents = parse_ignoring_errors(&file);
     let [document] = documents.as_slice() else { return false };
-    let Some(node) = document.root.get("value").filter(|_| !document.has_errors) else { return false };
-    structure::check(schemas, schema, 0, node, &mut FindingReport::new(Purpose::Run, &[&file]))
+    let Some(node) = document.root.get("value") else { return false };
+    !document.has_errors && structure::check(schemas, schema, 0, node, &mut FindingReport::new(Purpose::Run, &[&file]))
 }
 
 pub(super) fn help_when_map_expected(schemas: &ManifestSchemas, schema: &Json, node: &YamlNode) -> Option<String> {

@@ -28,10 +28,11 @@ pub(super) fn update_view(state: &State, update: &RollingUpdate) -> UpdateView {
 }
 
 fn failure_behind(state: &State, halt: &UpdateHalt) -> Option<String> {
-    let mut records = state.history.iter().filter(|(_, record)| record.fail_count > 0);
-    let (_, record) = records.find(|(key, _)| key.instance.resource == halt.resource && key.node == halt.node)?;
-    (halt.cause == UpdateHaltCause::Failed)
-        .then(|| crate::single_line(record.last_failure.trim_end_matches([':', ' '])))
+    if halt.cause != UpdateHaltCause::Failed {
+        return None;
+    }
+    let (_, record) = state.last_failure(&halt.resource, Some(&halt.node))?;
+    Some(crate::single_line(record.failure_text()))
 }
 
 /// The problem of an update that does not continue by itself.

@@ -72,43 +72,11 @@ impl ClusterHealth<'_> {
 
     fn find_problems(&self, cx: &Context) -> Problems {
         let state = &cx.state;
-        let mut problems = Problems::new();
-        let Some(spec) = state.spec() else { return problems };
-        let mut waiting_resources = Vec::new();
-        let operator_stops = plan::operator_stops(spec, state, self.plan_verdicts);
-        for (instance, verdict) in self.plan_verdicts.iter().chain(cx.graph.verdicts()) {
-            if operator_stops.stop_affecting(instance, verdict).is_none()
-                && let Some(text) = problem_in_verdict(instance, verdict)
-            {
-                let is_blocked = matches!(verdict, InstanceVerdict::Blocked(_));
-                let is_pending = !is_blocked && is_untried_and_harmless(state, &instance.resource);
-                add_problem(
-                    &mut problems,
-                    &instance.resource,
-                    if is_pending { Problem::NotYet } else { Problem::OfCommit(text) },
-                );
-            }
-        }
-        let awaited_nodes =
-            if problems.is_empty() { BTreeMap::new() } else { plan::starts_awaiting_lost_nodes(spec, state) };
-        for name in awaited_nodes.keys() {
-            if problems.contains_key(name) && last_failure(state, name).is_none() {
-                waiting_resources.push(name);
-            }
-        }
-        for symptom in state.symptoms() {
-            let resource = &symptom.key.instance.resource;
-            problems
-                .insert(resource.clone(), Problem::OfCommit(format!("it {} on {}", symptom.kind, symptom.key.node)));
-        }
-        for file_set in state.out_of_date_file_sets().iter().filter(|file_set| file_set.is_behind()) {
-            let name = ResourceId::from(file_set.file_set.name());
-            if file_set.is_under_way() && last_failure(state, &name).is_none() {
-                add_problem(&mut problems, &name, Problem::NotYet);
-            } else {
-                problems.insert(name, Problem::OfCommit(file_set.to_string()));
-            }
-        }
+        let Some(spec) = state.spec() else { return Problems::new() };
+        let mut problems = self.problems_in_verdicts(cx, spec);
+        let mut waiting_resources = resources_awaiting_lost_nodes(spec, state, &problems);
+        add_symptoms(state, &mut problems);
+        add_file_problems(state, &mut problems);
         for (name, problem) in &mut problems {
             if let Problem::OfCommit(text) = problem
                 && state.is_excused_by_previous_version(name)
@@ -119,13 +87,13 @@ impl ClusterHealth<'_> {
         // The failed instance has stopped, so it harms nothing.
         for halt in state.updates.values().filter_map(|update| update.halt.as_ref()) {
             if halt.cause == UpdateHaltCause::BothVersionsFail {
-                waiting_resources.push(&halt.resource);
+                waiting_resources.push(halt.resource.clone());
             }
         }
         // The symptoms stand for what HAProxy says.
         for (name, condition) in state.service_conditions(spec, &BalancerFaults::new(), state.now_ms) {
             match problem_in_condition(spec, state, name, &condition) {
-                Some(Problem::NotYet) => waiting_resources.push(name),
+                Some(Problem::NotYet) => waiting_resources.push(name.clone()),
                 Some(problem) => add_problem(&mut problems, name, problem),
                 None if is_changed_and_stopped(spec, state, name, &condition) => {
                     add_problem(&mut problems, name, Problem::NotYet)
@@ -133,14 +101,64 @@ impl ClusterHealth<'_> {
                 None => {}
             }
         }
-        if !waiting_resources.is_empty() {
-            let mut dependants = Dependencies::of(spec).dependants_of(waiting_resources.iter().copied());
-            dependants.retain(|name| problems.contains_key(*name));
-            for name in dependants.into_iter().chain(waiting_resources) {
-                problems.insert(name.clone(), Problem::NotYet);
+        excuse_with_dependants(spec, &waiting_resources, &mut problems);
+        problems
+    }
+
+    fn problems_in_verdicts(&self, cx: &Context, spec: &Spec) -> Problems {
+        let state = &cx.state;
+        let mut problems = Problems::new();
+        let operator_stops = plan::operator_stops(spec, state, self.plan_verdicts);
+        for (instance, verdict) in self.plan_verdicts.iter().chain(cx.graph.verdicts()) {
+            if operator_stops.stop_affecting(instance, verdict).is_none()
+                && let Some(text) = problem_in_verdict(instance, verdict)
+            {
+                let is_blocked = matches!(verdict, InstanceVerdict::Blocked(_));
+                let is_pending = !is_blocked && is_untried_and_harmless(state, &instance.resource);
+                let problem = if is_pending { Problem::NotYet } else { Problem::OfCommit(text) };
+                add_problem(&mut problems, &instance.resource, problem);
             }
         }
         problems
+    }
+}
+
+/// The resources with a problem that have not failed, and whose start waits for a lost node.
+fn resources_awaiting_lost_nodes(spec: &Spec, state: &State, problems: &Problems) -> Vec<ResourceId> {
+    if problems.is_empty() {
+        return Vec::new();
+    }
+    let names = plan::starts_awaiting_lost_nodes(spec, state).into_keys();
+    names.filter(|name| problems.contains_key(name) && last_failure(state, name).is_none()).collect()
+}
+
+fn add_symptoms(state: &State, problems: &mut Problems) {
+    for symptom in state.symptoms() {
+        let text = format!("it {} on {}", symptom.kind, symptom.key.node);
+        problems.insert(symptom.key.instance.resource.clone(), Problem::OfCommit(text));
+    }
+}
+
+fn add_file_problems(state: &State, problems: &mut Problems) {
+    for file_set in state.out_of_date_file_sets().iter().filter(|file_set| file_set.is_behind()) {
+        let name = ResourceId::from(file_set.file_set.name());
+        if file_set.is_under_way() && last_failure(state, &name).is_none() {
+            add_problem(problems, &name, Problem::NotYet);
+        } else {
+            problems.insert(name, Problem::OfCommit(file_set.description()));
+        }
+    }
+}
+
+/// The cause for which these resources wait is elsewhere, and so is that of the problems of what needs them.
+fn excuse_with_dependants(spec: &Spec, waiting_resources: &[ResourceId], problems: &mut Problems) {
+    if waiting_resources.is_empty() {
+        return;
+    }
+    let mut dependants = Dependencies::of(spec).dependants_of(waiting_resources);
+    dependants.retain(|name| problems.contains_key(*name));
+    for name in dependants.into_iter().chain(waiting_resources) {
+        problems.insert(name.clone(), Problem::NotYet);
     }
 }
 
@@ -155,10 +173,7 @@ pub(super) fn has_turn_in_verification(state: &State) -> bool {
 
 /// The newest failure of a resource, with the last lines of its output. A rollback clears it from the state.
 pub(super) fn last_failure(state: &State, resource: &ResourceId) -> Option<String> {
-    let records = state.history.iter().filter(|(key, record)| {
-        key.instance.resource == *resource && record.fail_count > 0 && !record.last_failure.is_empty()
-    });
-    let newest = records.map(|(_, record)| record).max_by_key(|record| record.last_failure_ms);
+    let newest = state.last_failure(resource, None).map(|(_, record)| record);
     let (spec, target) = (state.spec()?, state.target.as_ref()?);
     // A start with the previous files has cleared the failure of that with the new ones.
     if newest.is_none_or(|record| record.last_failure_ms < target.accepted_ms) {
@@ -168,7 +183,7 @@ pub(super) fn last_failure(state: &State, resource: &ResourceId) -> Option<Strin
             }
         }
     }
-    Some(newest?.last_failure.trim_end_matches([':', ' ']).to_owned())
+    Some(newest?.failure_text().to_owned())
 }
 
 /// Describes the problem in the planner's verdict about an instance. Returns `None` if there is none, or if it is one
@@ -198,7 +213,7 @@ fn add_problem(problems: &mut Problems, name: &ResourceId, problem: Problem) {
 /// Whether the new version has yet to begin its start, and a rollback would bring nothing back to clients. That may last,
 /// as on a node that cannot run agents.
 fn is_untried_and_harmless(state: &State, name: &ResourceId) -> bool {
-    let is_new = state.last_good_spec().is_some_and(|last_good| !last_good.resources.contains_key(name));
+    let is_new = state.last_good.is_some() && !state.is_in_last_good(name);
     let is_trying = state.claims_of(name).any(|(_, claim)| matches!(claim.phase, Phase::Starting | Phase::Promoting));
     (is_new || state.has_claims(name)) && !is_trying && last_failure(state, name).is_none()
 }

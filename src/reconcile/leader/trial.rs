@@ -13,7 +13,7 @@ use crate::context::Context;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ConfirmedBy, LogIndex, ResourceId, Revision, Spec};
 use hafen_plan::{self as plan, TargetProposal, WaivedChecks};
-use hafen_state::deploy::rollout::{Trial, reason_with_failure};
+use hafen_state::deploy::rollout::{Trial, reason_with_failure, with_changed_fields};
 use hafen_state::{Command, Feature, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -112,7 +112,8 @@ impl TrialTracker {
             Trial::Failed { .. } => confirmation.by == ConfirmedBy::Health,
             Trial::Off | Trial::Passed { .. } => false,
         };
-        if is_stable && is_confirmed_by_health {
+        // After a stall, the reports of the nodes have yet to arrive.
+        if is_stable && is_confirmed_by_health && !cx.has_recently_stalled() {
             return Some(Command::Confirm { leader: Some(leader), revision, by: "healthy".into() });
         }
 
@@ -196,7 +197,7 @@ fn describe_problems(state: &State, problems: &Problems) -> String {
         match last_failure(state, name) {
             Some(failure) => {
                 causes.push(format!("{name}: {text}"));
-                first_failure.get_or_insert(failure);
+                first_failure.get_or_insert_with(|| with_changed_fields(&failure, &state.changed_fields(name)));
             }
             None => effects.push(format!("{name}: {text}")),
         }

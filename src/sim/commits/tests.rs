@@ -161,7 +161,7 @@ fn an_automatic_rollback_that_a_push_could_not_do_raises_an_alarm_instead() {
     sim.commit_changes(&[ManifestChange::ChangeParameter, ManifestChange::AddServices]);
     run_until_condition(&mut sim, |sim| matches!(sim.newest_state().rollout.trial, Trial::Failed { .. }));
     let alarm_text = &sim.newest_state().alarms.last().unwrap().text;
-    expect!["revision 00000001c2 was not confirmed: not healthy in time (app: its start failed and is being retried; vip: no eligible node: it must run with app, which is not running); last failure: start of app@n3 failed; the automatic rollback was refused: the commit stops 3 resources (extra1, extra2, extra3)"].assert_eq(alarm_text);
+    expect!["revision 00000001c2 was not confirmed: not healthy in time (app: its start failed and is being retried; vip: no eligible node: it must run with app, which is not running); last failure: start of app@n3 failed; the commit has changed the parameter `size` of app; the automatic rollback was refused: the commit stops 3 resources (extra1, extra2, extra3)"].assert_eq(alarm_text);
     assert!(sim.hosts.iter().any(|host| host.services.contains_key("/run/extra1")));
 }
 

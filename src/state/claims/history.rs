@@ -2,7 +2,7 @@
 
 use crate::OperationReport;
 use crate::{ClaimKey, FailureKind, Feature, State};
-use hafen_model::{ActionKind, ExecStatus};
+use hafen_model::{ActionKind, ExecStatus, InstanceId, NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
 
 /// The shortest pause before a failed start or move is tried again on the same node. The pause doubles after each
@@ -37,7 +37,28 @@ pub struct OperationHistory {
     pub standby: bool,
 }
 
+impl OperationHistory {
+    /// The last failure, without the separator that is left if the agent wrote nothing.
+    pub fn failure_text(&self) -> &str {
+        self.last_failure.trim_end_matches([':', ' '])
+    }
+}
+
 impl State {
+    /// The failures that still count, of the instances of a resource on all nodes.
+    pub fn failures_of(&self, resource: &ResourceId) -> Vec<(&ClaimKey, &OperationHistory)> {
+        let first_key = ClaimKey { instance: InstanceId::plain(resource.clone()), node: NodeId::default() };
+        let records = self.history.range(first_key..).take_while(|(key, _)| key.instance.resource == *resource);
+        records.filter(|(_, record)| record.fail_count > 0 && !record.last_failure.is_empty()).collect()
+    }
+
+    /// The newest of these failures, on one node or on any.
+    pub fn last_failure(&self, resource: &ResourceId, node: Option<&NodeId>) -> Option<(&ClaimKey, &OperationHistory)> {
+        let failures = self.failures_of(resource).into_iter();
+        let on_node = failures.filter(|(key, _)| node.is_none_or(|node| key.node == *node));
+        on_node.max_by_key(|(_, record)| record.last_failure_ms)
+    }
+
     /// Whether the last reported operation of an instance could not be run. A commit or a cleanup may have cleared its
     /// history, while its claim still waits for a stop.
     pub fn was_agent_not_run(&self, key: &ClaimKey) -> bool {

@@ -5,6 +5,7 @@
 
 use crate::apply::ApplyContext;
 use crate::{AssignedPlacement, Claim, ClaimKey, EventKind, Feature, OverrideScope, Phase, Refusal, State};
+use hafen_model::compat::FailureText;
 use hafen_model::{
     ActionKind, Digest, Epoch, FileSetId, FileStatus, Incarnation, InstanceId, LogIndex, MonitorResult, NodeId,
     ResourceId, Role, ServicePlacements, Spec,
@@ -453,12 +454,12 @@ impl State {
     }
 
     fn monitor_failure_since_commit(&self, file_set: &FileSetId, node: &NodeId) -> Option<&str> {
-        let (resource, target) = (file_set.resource()?, self.target.as_ref()?);
-        let (_, record) =
-            self.history.iter().find(|(key, _)| key.instance.resource == *resource && key.node == *node)?;
-        let is_of_monitor = record.last_failure.starts_with(&format!("{} ", ActionKind::Monitor));
-        (is_of_monitor && record.last_failure_ms >= target.accepted_ms)
-            .then(|| record.last_failure.trim_end_matches([':', ' ']))
+        let (key, record) = self.last_failure(file_set.resource()?, Some(node))?;
+        let action = FailureText::parse(&record.last_failure, key)?.action;
+        if action != ActionKind::Monitor || record.last_failure_ms < self.target.as_ref()?.accepted_ms {
+            return None;
+        }
+        Some(record.failure_text())
     }
 
     /// The nodes on which each resource is placed, in the form that file templates use.

@@ -24,6 +24,7 @@ use crate::{
     AlarmCause, BalancerFaults, DownCause, EventKind, Feature, Override, OverrideKind, Refusal, ServiceCondition,
     State, Target,
 };
+use hafen_model::text::names::join_first_names;
 use hafen_model::{ConfirmedBy, Dependencies, Digest, Incarnation, Location, ResourceId, Revision, Spec, TargetRole};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -193,6 +194,14 @@ pub fn reason_with_failure(summary: String, failure: Option<String>) -> String {
     }
 }
 
+/// `fields` is the result of [`State::changed_fields`].
+pub fn with_changed_fields(failure: &str, fields: &[String]) -> String {
+    match join_first_names(fields) {
+        Some(fields) => format!("{failure}; the commit has changed {fields}"),
+        None => failure.to_owned(),
+    }
+}
+
 /// For a forge, where more people may read it than may read the output of programs.
 pub fn reason_without_failure(reason: &str) -> &str {
     reason.split_once(FAILURE_SEPARATOR).map_or(reason, |(summary, _)| summary)
@@ -356,6 +365,37 @@ impl State {
             !spec.runs_resource_identically(last_good, name)
                 || locations_of(spec, name) != locations_of(last_good, name)
         }) || dependencies.prerequisites_of(resource) != Dependencies::of(last_good).prerequisites_of(resource)
+    }
+
+    /// The parameters of a resource, and of those that it needs, that differ from the last good revision.
+    pub fn changed_fields(&self, resource: &ResourceId) -> Vec<String> {
+        let (Some(spec), Some(last_good)) = (self.spec(), self.last_good_spec()) else { return Vec::new() };
+        let mut fields = Vec::new();
+        for name in [resource].into_iter().chain(Dependencies::of(spec).prerequisites_of(resource)) {
+            let (Some(current), Some(previous)) = (spec.resources.get(name), last_good.resources.get(name)) else {
+                continue;
+            };
+            if current.agent != previous.agent {
+                fields.push(format!("the agent of {name}"));
+                continue;
+            }
+            let keys = BTreeSet::from_iter(current.params.keys().chain(previous.params.keys()));
+            for key in keys.into_iter().filter(|key| current.params.get(*key) != previous.params.get(*key)) {
+                fields.push(format!("the parameter `{key}` of {name}"));
+            }
+        }
+        fields
+    }
+
+    /// Whether the last good target has this service, also under another name.
+    pub fn is_in_last_good(&self, name: &ResourceId) -> bool {
+        let (Some(spec), Some(last_good)) = (self.spec(), self.last_good_spec()) else { return false };
+        if last_good.resources.contains_key(name) {
+            return true;
+        }
+        let Some(resource) = spec.resources.get(name) else { return false };
+        let mut removed = last_good.resources.iter().filter(|(name, _)| !spec.resources.contains_key(*name));
+        removed.any(|(_, previous)| spec.is_same_service(previous, resource))
     }
 
     /// The spec to which a rollback would return.

@@ -1,6 +1,6 @@
 //! Tests that a commit is judged by what clients see, and that the first message names the cause.
 
-use hafen_harness::checks::wait_for_command;
+use hafen_harness::checks::{assert_contains, wait_for_command};
 use hafen_harness::cluster::Cluster;
 use hafen_harness::manifests::{Manifests, base_manifests, document, dummy, edit};
 
@@ -73,7 +73,24 @@ fn a_rollback_keeps_its_cause_and_ignores_a_suspension() {
     wait_until_confirmed(&cluster);
     cluster.push("n3", &service("/nowhere/d0"), "").ok();
     cluster.hafen("n3", "suspend --reason audit").ok();
-    wait_until_status_contains(&cluster, "was rolled back: .*/nowhere/d0.*No such file");
+    wait_until_status_contains(&cluster, "was rolled back: .*/nowhere/d0.*No such file.*changed the parameter .state.");
+
+    cluster.hafen("n3", "resume").ok();
+    let with_other_service = manifests_with("", &[dummy("d0", "/nowhere/d0", ""), dummy("d1", "/run/d1", "")]);
+    let push = cluster.push("n3", &with_other_service, "");
+    assert_contains(&push.stdout, "Resource/d0 gets the rolled-back changes again");
+}
+
+#[test]
+fn a_new_version_that_has_crashed_is_not_called_healthy() {
+    let service = |state: &str| manifests_with("confirmation: { deadline: 5m, stable: 1m }", &[dummy("d0", state, "")]);
+    let cluster = Cluster::with(1, &service("/run/one"));
+    cluster.settle();
+    cluster.hafen("n1", "confirm").ok();
+    cluster.push("n1", &service("/run/two"), "").ok();
+    wait_for_command(&cluster, "n1", "hafen status | grep -q 'd0 .*Started' && rm /run/two");
+    wait_for_command(&cluster, "n1", "test -e /run/two && hafen status | grep -q 'd0 .*Started'");
+    wait_for_command(&cluster, "n1", "{ hafen status; :; } | grep -q 'monitor of d0 on n1'");
 }
 
 #[test]

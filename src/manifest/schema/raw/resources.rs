@@ -172,8 +172,10 @@ documents! {
         /// A command that succeeds if the service works.
         command: Option<Vec<RawString>>,
         /// A URL that must answer a GET request with a status from 200 to 399. Certificates are not verified.
+        #[schemars(extend("format" = "hafen-url"))]
         http: Option<String>,
         /// A `HOST:PORT` that must accept a connection.
+        #[schemars(extend("format" = "hafen-host-port"))]
         tcp: Option<String>,
         /// The time between two checks. By default the check runs with each monitor, and that of an external service
         /// every second.

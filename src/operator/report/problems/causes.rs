@@ -14,8 +14,8 @@ use crate::types::{
     HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind, ResourceView, RollbackBy,
     Verdict,
 };
-use hafen_model::compat::{FailureText, ProblemWithFix, with_node_name};
-use hafen_model::{Dependencies, ExecStatus, FileStatus, InstanceId, Kind, NodeId, ResourceId, Role, Spec};
+use hafen_model::compat::{FailureText, ProblemWithFix, is_failure_with_both_configs, with_node_name};
+use hafen_model::{ExecStatus, FileStatus, InstanceId, Kind, NodeId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, UnpromotedResource};
 use hafen_state::deploy::rollout::Trial;
 use hafen_state::{ClaimKey, FenceOutcome, Membership, OperationHistory, PowerOnAfterFenceState, State};
@@ -23,9 +23,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A new version may fail some time after its start. Later failures are not blamed on it.
 const NEW_TARGET_MS: u64 = 60 * 60 * 1000;
-
-/// How a node reports that a service has failed with both versions of its files.
-const WITH_PREVIOUS_CONFIG: &str = "with the previous config: ";
 
 /// A server may test its memory for minutes.
 const MAX_REBOOT_MS: u64 = 5 * 60 * 1000;
@@ -178,7 +175,7 @@ impl<'a> RootCauseFinder<'a> {
         row.verdict.verdict == Verdict::Wait
             && state.is_online(&node)
             && state.awaits_probe(&row.resource().into(), &node)
-            && state.rollout.excused_until_effective.is_some()
+            && state.rollout.excused().is_some()
             && self.detector.input.now_ms() < target.accepted_ms + PROBE_GRACE_MS
     }
 
@@ -337,10 +334,9 @@ fn waits_for_removal(state: &State, name: &NodeId) -> bool {
 /// The problem that its own failures keep an instance from running. None if no failure is recorded.
 pub(crate) fn failed_instance_problem(state: &State, instance: &str) -> Option<Problem> {
     let id = instance.parse::<InstanceId>().ok()?;
+    let mut failures = recorded_failures(state, &id.resource);
     // A clone without any replica has one row, which stands for the failures of all its replicas.
-    let failures = recorded_failures(state, |key| {
-        key.instance == id || (id.number.is_none() && key.instance.resource == id.resource)
-    });
+    failures.retain(|failure| failure.key.instance == id || id.number.is_none());
     failure_problem(state, instance, &failures)
 }
 
@@ -348,26 +344,52 @@ pub(crate) fn failed_instance_problem(state: &State, instance: &str) -> Option<P
 pub(super) fn failed_replica_problems(spec: &Spec, state: &State) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (resource, node) in plan::failed_replicas(spec, state) {
-        let failures = recorded_failures(state, |key| key.instance.resource == resource && key.node == node);
+        let mut failures = recorded_failures(state, &resource);
+        failures.retain(|failure| failure.key.node == node);
         problems.extend(failure_problem(state, resource.as_str(), &failures));
     }
     problems
 }
 
-fn recorded_failures(state: &State, is_selected: impl Fn(&ClaimKey) -> bool) -> Vec<RecordedFailure<'_>> {
-    let mut failures = Vec::new();
-    for (key, history) in &state.history {
-        if history.fail_count > 0 && !history.last_failure.is_empty() && is_selected(key) {
-            failures.push(RecordedFailure { key: key.clone(), history });
+/// The recent failures of services that the commit on trial affects, and that have no other problem. A new version that
+/// keeps crashing runs for most of the time, but is not healthy.
+pub(super) fn failures_on_trial(state: &State, other_problems: &[Problem], now_ms: u64) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return problems };
+    let (Some(confirmation), Trial::On { .. }) = (spec.cluster.confirmation, &state.rollout.trial) else {
+        return problems;
+    };
+    let since_ms = target.accepted_ms.max(now_ms.saturating_sub(confirmation.healthy_duration.as_millis() as u64));
+    let mut reported = BTreeSet::new();
+    for problem in other_problems {
+        reported.extend(problem.kind.instance().map(resource_of));
+    }
+    for files in state.out_of_date_file_sets().iter().filter(|files| files.needs_operator()) {
+        reported.insert(files.file_set.name());
+    }
+    for name in spec.resources.keys().filter(|name| !reported.contains(name.as_str())) {
+        let mut failures = recorded_failures(state, name);
+        failures.retain(|failure| failure.history.last_failure_ms > since_ms);
+        if !failures.is_empty()
+            && rollback_for(state, name) == Some(RollbackBy::Cluster)
+            && state.is_affected_by(spec, name)
+        {
+            problems.extend(failure_problem(state, name.as_str(), &failures));
         }
     }
-    failures
+    problems
 }
 
-/// The problem that these failures keep an instance from running. None if there is no failure.
+fn recorded_failures<'a>(state: &'a State, resource: &ResourceId) -> Vec<RecordedFailure<'a>> {
+    let failures = state.failures_of(resource).into_iter();
+    failures.map(|(key, history)| RecordedFailure { key: key.clone(), history }).collect()
+}
+
+/// Who would roll the newest commit back for a failure of this resource. None if that would not help.
 fn rollback_for(state: &State, resource: &ResourceId) -> Option<RollbackBy> {
-    let (spec, last_good, target) = (state.spec()?, state.last_good_spec()?, state.target.as_ref()?);
-    let has_run_before = last_good.resources.contains_key(resource);
+    let (spec, target) = (state.spec()?, state.target.as_ref()?);
+    state.last_good.as_ref()?;
+    let has_run_before = state.is_in_last_good(resource);
     let is_new = state.rollout.excused_until_effective.is_some() || state.now_ms < target.accepted_ms + NEW_TARGET_MS;
     match &state.rollout.trial {
         Trial::On { is_rollback: false, excused, .. } if !excused.contains(resource) => Some(RollbackBy::Cluster),
@@ -378,26 +400,7 @@ fn rollback_for(state: &State, resource: &ResourceId) -> Option<RollbackBy> {
     }
 }
 
-/// The parameters of a resource, and of those that it needs, that differ from the last good revision.
-fn changed_fields(state: &State, resource: &ResourceId) -> Vec<String> {
-    let (Some(spec), Some(last_good)) = (state.spec(), state.last_good_spec()) else { return Vec::new() };
-    let mut fields = Vec::new();
-    for name in [resource].into_iter().chain(Dependencies::of(spec).prerequisites_of(resource)) {
-        let (Some(current), Some(previous)) = (spec.resources.get(name), last_good.resources.get(name)) else {
-            continue;
-        };
-        if current.agent != previous.agent {
-            fields.push(format!("the agent of {name}"));
-            continue;
-        }
-        let keys = BTreeSet::from_iter(current.params.keys().chain(previous.params.keys()));
-        for key in keys.into_iter().filter(|key| current.params.get(*key) != previous.params.get(*key)) {
-            fields.push(format!("the parameter `{key}` of {name}"));
-        }
-    }
-    fields
-}
-
+/// The problem that these failures keep an instance from running. None if there is no failure.
 fn failure_problem(state: &State, instance: &str, failures: &[RecordedFailure<'_>]) -> Option<Problem> {
     let latest_failure = failures.iter().max_by_key(|failure| failure.history.last_failure_ms)?;
     let key = &latest_failure.key;
@@ -417,12 +420,12 @@ fn failure_problem(state: &State, instance: &str, failures: &[RecordedFailure<'_
     }
     let file_status = spec.and_then(|spec| state.last_file_status(spec, &resource.into(), &key.node));
     // A rollback would bring back the files with which it has failed too.
-    let has_tried_previous_files = latest_failure.history.last_failure.contains(WITH_PREVIOUS_CONFIG);
+    let has_tried_previous_files = is_failure_with_both_configs(&latest_failure.history.last_failure);
     let rollback = if has_tried_previous_files { None } else { rollback_for(state, resource) };
     let kind = ProblemKind::InstanceFailed {
         has_previous_config: matches!(file_status, Some(FileStatus::Refused(_))),
         rollback,
-        changed_fields: if rollback.is_some() { changed_fields(state, resource) } else { Vec::new() },
+        changed_fields: if rollback.is_some() { state.changed_fields(resource) } else { Vec::new() },
         instance: instance.to_owned(),
         origin: spec.and_then(|spec| spec.origin(Kind::Resource, resource.as_str())).cloned(),
         drained_standby: spec.and_then(|spec| drained_standby(spec, state, resource)),

@@ -128,6 +128,7 @@ impl ProblemDetector<'_> {
         if let Some(spec) = self.input.spec() {
             problems.extend(causes::failed_replica_problems(spec, self.input.state));
         }
+        problems.extend(causes::failures_on_trial(self.input.state, &problems, self.input.now_ms()));
         problems.extend(problem_kinds.into_iter().map(Problem::from));
         blame_unwritten_files(self.input.state, &mut problems);
         // An alarm may be raised repeatedly, and several parts of the daemon may report the same condition.

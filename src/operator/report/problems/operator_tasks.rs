@@ -7,6 +7,7 @@ use crate::types::{
     AttemptOutcome, MembershipView, NoLeaderCause, NodeLoss, OperatorTask, Problem, ProblemKind, ResourceView, Verdict,
 };
 use hafen_model::FencingAction;
+use hafen_state::UpdateHaltCause;
 
 /// For this long after a start or a join, an instance without a node may still get one, because agents publish the
 /// node attributes that rules read with a delay.
@@ -58,7 +59,9 @@ impl ProblemDetector<'_> {
                     |row: &ResourceView| row.instance == *instance && row.verdict.verdict == Verdict::Blocked;
                 self.resources.iter().any(is_blocked).then_some(Prevents::Services)
             }
-            ProblemKind::UpdateHalted { .. } => Some(Prevents::Services),
+            ProblemKind::UpdateHalted { halt, .. } => {
+                (halt.cause != UpdateHaltCause::BothVersionsFail).then_some(Prevents::Services)
+            }
             ProblemKind::InstanceBlocked { .. } => self.has_settled().then_some(Prevents::Services),
             ProblemKind::ReplicaDiverged { .. }
             | ProblemKind::FencingFailed { .. }

@@ -20,6 +20,7 @@ use hafen_plan::MissingAgent;
 use hafen_state::ClientLink;
 use hafen_state::ReplicaBehindReason;
 use hafen_state::UpdateHaltCause;
+use hafen_state::deploy::rollout::with_changed_fields;
 use hafen_state::event::describe_suspicion;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -209,11 +210,7 @@ fn describe(kind: &ProblemKind) -> Description {
             if let Some(node) = drained_standby {
                 next_step += &format!(". To let {resource} try {node}, run `hafen undrain {node}`");
             }
-            let mut summary = without_full_stop(&summary).to_owned();
-            if let Some(fields) = join_first_names(changed_fields) {
-                summary += &format!("; the commit has changed {fields}");
-            }
-            Description::new(summary).next_step(next_step)
+            Description::new(with_changed_fields(without_full_stop(&summary), changed_fields)).next_step(next_step)
         }
         ProblemKind::InstanceBlocked { instance, reason, suggestion } => {
             Description::new(format!("{instance} is blocked"))
