@@ -103,24 +103,11 @@ pub(super) async fn check_certificates(daemon: &Daemon, spec: &Spec, state: &Sta
             }
         }
     }
-    for (balancer, lost) in losses.into_iter().filter(|(_, lost)| !lost.names.is_empty()) {
-        let names = join_names(&Vec::from_iter(lost.names.iter().map(String::as_str)));
-        let message = format!("{balancer} would lose its certificate for {names}");
-        if lost.is_replaced && state.has_claims(&balancer) {
-            let advice =
-                "if that is intended, add the new one to the list `tls`, and remove the previous one in a later push";
-            findings.refuse(spec, &balancer, format!("{message}, because the new one is for other names; {advice}"));
-        } else {
-            findings.warn(spec, &balancer, message);
-        }
+    for (balancer, lost) in losses.iter().filter(|(_, lost)| !lost.names.is_empty()) {
+        report_lost_names(&mut findings, spec, state, balancer, lost);
     }
-    for (balancer, certificates) in certificates_by_balancer {
-        let parts = spec.files.of_resource(&balancer).into_iter().flat_map(|file_set| &file_set.parts);
-        let hosts = parts.flat_map(|part| hafen_manifest::hosts_of_routes(&part.params));
-        if let Some(hosts) = join_first_names(hosts_without_certificate(hosts, &certificates)) {
-            let message = format!("{balancer} has a route for {hosts}, but no certificate; add one to the list `tls`");
-            findings.warn(spec, &balancer, message);
-        }
+    for (balancer, certificates) in &certificates_by_balancer {
+        check_hosts_of_routes(&mut findings, spec, balancer, certificates);
     }
     for (CertificateChange { balancer, index, installed, next, .. }, nodes) in nodes_by_change {
         let problem = if next.expires_ms <= now_ms {
@@ -138,6 +125,27 @@ pub(super) async fn check_certificates(daemon: &Daemon, spec: &Spec, state: &Sta
         }
     }
     findings
+}
+
+fn report_lost_names(findings: &mut Findings, spec: &Spec, state: &State, balancer: &ResourceId, lost: &LostNames) {
+    let names = join_names(&Vec::from_iter(lost.names.iter().map(String::as_str)));
+    let message = format!("{balancer} would lose its certificate for {names}");
+    if lost.is_replaced && state.has_claims(balancer) {
+        let advice =
+            "if that is intended, add the new one to the list `tls`, and remove the previous one in a later push";
+        findings.refuse(spec, balancer, format!("{message}, because the new one is for other names; {advice}"));
+    } else {
+        findings.warn(spec, balancer, message);
+    }
+}
+
+fn check_hosts_of_routes(findings: &mut Findings, spec: &Spec, balancer: &ResourceId, certificates: &[Certificate]) {
+    let parts = spec.files.of_resource(balancer).into_iter().flat_map(|file_set| &file_set.parts);
+    let hosts = parts.flat_map(|part| hafen_manifest::hosts_of_routes(&part.params));
+    if let Some(hosts) = join_first_names(hosts_without_certificate(hosts, certificates)) {
+        let message = format!("{balancer} has a route for {hosts}, but no certificate; add one to the list `tls`");
+        findings.warn(spec, balancer, message);
+    }
 }
 
 /// Empty if the names of the certificates are not known.

@@ -79,8 +79,7 @@ pub fn describe_outages(services: impl IntoIterator<Item = impl AsRef<str>>) -> 
 /// Whether a service that the last commit has added only waits, as for a slow probe. No client has lost it.
 fn is_slow_first_start(state: &State, problem: &ProblemKind) -> bool {
     let ProblemKind::InstanceWaiting { instance, .. } = problem else { return false };
-    state.rollout.excused_until_effective.is_some()
-        && state.last_good_spec().is_none_or(|last_good| !last_good.resources.contains_key(resource_of(instance)))
+    state.rollout.excused_until_effective.is_some() && !state.is_in_last_good(&resource_of(instance).into())
 }
 
 fn resources_with_problems<'a>(state: &State, status: &'a StatusView) -> BTreeSet<&'a str> {
