@@ -1,6 +1,6 @@
 //! Says which setting has limited the time of an action.
 
-use hafen_model::{AgentRequest, OpName, Role, duration};
+use hafen_model::{AgentRequest, OpName, OperationSettings, Role, duration};
 
 /// Such as "`operations.start.timeout` is 20s".
 pub(super) fn describe(request: &AgentRequest) -> String {
@@ -15,5 +15,8 @@ pub(super) fn describe(request: &AgentRequest) -> String {
 fn operation_with_timeout(request: &AgentRequest) -> Option<OpName> {
     let operations = &request.definition.resource.operations;
     let mut names = [Role::Started, Role::Promoted].into_iter().map(|role| OpName::for_action(request.kind, role));
-    names.find(|name| operations.get(name).is_some_and(|operation| operation.timeout == request.timeout))
+    names.find(|name| {
+        operations.get(name).map_or(OperationSettings::DEFAULT_TIMEOUT, |operation| operation.timeout)
+            == request.timeout
+    })
 }

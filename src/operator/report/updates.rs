@@ -1,9 +1,9 @@
 //! Describes the progress of rolling updates, and why one does not continue.
 
-use crate::types::{ProblemKind, UpdateView};
-use hafen_model::{NodeId, UpdateObstacle};
+use crate::types::{ProblemKind, RollbackBy, UpdateView};
+use hafen_model::{NodeId, ResourceId, UpdateObstacle};
 use hafen_plan::RollingUpdate;
-use hafen_state::deploy::rollout::reason_with_failure;
+use hafen_state::deploy::rollout::{Trial, reason_with_failure};
 use hafen_state::{State, UpdateHalt, UpdateHaltCause};
 
 pub(super) fn update_view(state: &State, update: &RollingUpdate) -> UpdateView {
@@ -28,24 +28,32 @@ pub(super) fn update_view(state: &State, update: &RollingUpdate) -> UpdateView {
 }
 
 fn failure_behind(state: &State, halt: &UpdateHalt) -> Option<String> {
-    if halt.cause != UpdateHaltCause::Failed {
-        return None;
+    match halt.cause {
+        UpdateHaltCause::Failed | UpdateHaltCause::FilesRejected | UpdateHaltCause::BothVersionsFail => {
+            Some(crate::single_line(&state.describe_last_failure(&halt.resource)?))
+        }
+        UpdateHaltCause::NotInstalled | UpdateHaltCause::Unhealthy(_) => None,
     }
-    let (_, record) = state.last_failure(&halt.resource, Some(&halt.node))?;
-    Some(crate::single_line(record.failure_text()))
 }
 
 /// The problem of an update that does not continue by itself.
 pub(super) fn update_problem(state: &State, update: &RollingUpdate) -> Option<ProblemKind> {
     let clone = update.clone.clone();
     if let Some(halt) = state.update_halt(&clone) {
-        let can_roll_back = state.would_rollback_change(&clone);
-        return Some(ProblemKind::UpdateHalted { clone, halt: halt.clone(), can_roll_back });
+        let (failure, rollback) = (failure_behind(state, halt), rollback_after_halt(state, &clone));
+        return Some(ProblemKind::UpdateHalted { clone, halt: halt.clone(), failure, rollback });
     }
     match update.obstacle.as_ref()? {
         UpdateObstacle::TooFewInstances { at_least } => Some(ProblemKind::UpdateStalled { clone, at_least: *at_least }),
         UpdateObstacle::Busy { .. } | UpdateObstacle::Halted { .. } => None,
     }
+}
+
+fn rollback_after_halt(state: &State, clone: &ResourceId) -> Option<RollbackBy> {
+    if !state.would_rollback_change(clone) {
+        return None;
+    }
+    Some(if matches!(state.rollout.trial, Trial::On { .. }) { RollbackBy::Cluster } else { RollbackBy::Operator })
 }
 
 fn names(nodes: &[NodeId]) -> Vec<String> {

@@ -144,7 +144,10 @@ pub enum ProblemKind {
     UpdateHalted {
         clone: ResourceId,
         halt: hafen_state::UpdateHalt,
-        can_roll_back: bool,
+        /// It may quote the service.
+        failure: Option<String>,
+        /// None if a rollback would not end the halt.
+        rollback: Option<RollbackBy>,
     },
     /// Too few instances of a clone run for one of them to be updated.
     UpdateStalled {

@@ -6,7 +6,7 @@
 //! resources, what an operator stopped, lost replicas, and resources that did not work before the commit either.
 
 use crate::context::Context;
-use hafen_model::{Dependencies, FileStatus, InstanceId, Reason, ResourceId, Spec};
+use hafen_model::{Dependencies, InstanceId, Reason, ResourceId, Spec};
 use hafen_plan::{self as plan, InstanceVerdict};
 use hafen_state::{
     BalancerFaults, DownCause, Feature, Override, OverrideKind, OverrideScope, Phase, ServiceCondition, State,
@@ -129,7 +129,7 @@ fn resources_awaiting_lost_nodes(spec: &Spec, state: &State, problems: &Problems
         return Vec::new();
     }
     let names = plan::starts_awaiting_lost_nodes(spec, state).into_keys();
-    names.filter(|name| problems.contains_key(name) && last_failure(state, name).is_none()).collect()
+    names.filter(|name| problems.contains_key(name) && state.describe_last_failure(name).is_none()).collect()
 }
 
 fn add_symptoms(state: &State, problems: &mut Problems) {
@@ -142,7 +142,7 @@ fn add_symptoms(state: &State, problems: &mut Problems) {
 fn add_file_problems(state: &State, problems: &mut Problems) {
     for file_set in state.out_of_date_file_sets().iter().filter(|file_set| file_set.is_behind()) {
         let name = ResourceId::from(file_set.file_set.name());
-        if file_set.is_under_way() && last_failure(state, &name).is_none() {
+        if file_set.is_under_way() && state.describe_last_failure(&name).is_none() {
             add_problem(problems, &name, Problem::NotYet);
         } else {
             problems.insert(name, Problem::OfCommit(file_set.description()));
@@ -169,21 +169,6 @@ pub(super) fn has_turn_in_verification(state: &State) -> bool {
         .updates
         .iter()
         .any(|(clone, update)| update.halt.is_none() && !state.turns_in_verification(spec, clone).is_empty())
-}
-
-/// The newest failure of a resource, with the last lines of its output. A rollback clears it from the state.
-pub(super) fn last_failure(state: &State, resource: &ResourceId) -> Option<String> {
-    let newest = state.last_failure(resource, None).map(|(_, record)| record);
-    let (spec, target) = (state.spec()?, state.target.as_ref()?);
-    // A start with the previous files has cleared the failure of that with the new ones.
-    if newest.is_none_or(|record| record.last_failure_ms < target.accepted_ms) {
-        for node in spec.nodes.keys() {
-            if let Some(FileStatus::Refused(reason)) = state.file_status(spec, &resource.into(), node) {
-                return Some(reason.clone());
-            }
-        }
-    }
-    Some(newest?.failure_text().to_owned())
 }
 
 /// Describes the problem in the planner's verdict about an instance. Returns `None` if there is none, or if it is one
@@ -215,7 +200,7 @@ fn add_problem(problems: &mut Problems, name: &ResourceId, problem: Problem) {
 fn is_untried_and_harmless(state: &State, name: &ResourceId) -> bool {
     let is_new = state.last_good.is_some() && !state.is_in_last_good(name);
     let is_trying = state.claims_of(name).any(|(_, claim)| matches!(claim.phase, Phase::Starting | Phase::Promoting));
-    (is_new || state.has_claims(name)) && !is_trying && last_failure(state, name).is_none()
+    (is_new || state.has_claims(name)) && !is_trying && state.describe_last_failure(name).is_none()
 }
 
 fn problem_in_condition(

@@ -7,7 +7,7 @@
 //! If a maintenance keeps a commit from taking effect, the commit is neither confirmed nor rolled back. Its trial
 //! waits. So it does for a problem whose cause is elsewhere (`trial_deadline`).
 
-use super::health::{ClusterHealth, Problems, has_turn_in_verification, last_failure};
+use super::health::{ClusterHealth, Problems, has_turn_in_verification};
 use super::trial_deadline::DeadlinePause;
 use crate::context::Context;
 use hafen_model::planted::{Planted, planted};
@@ -126,7 +126,7 @@ impl TrialTracker {
             return None;
         }
         let reason = match halt {
-            Some(halt) => reason_with_failure(halt.to_string(), last_failure(state, &halt.resource)),
+            Some(halt) => reason_with_failure(halt.to_string(), state.describe_last_failure(&halt.resource)),
             None if problems.keys().any(|name| self.pause.is_overdue(name, confirmation, cx.now)) => {
                 describe_problems(state, &problems)
             }
@@ -194,7 +194,7 @@ fn describe_problems(state: &State, problems: &Problems) -> String {
     let (mut causes, mut effects, mut first_failure) = (Vec::new(), Vec::new(), None);
     for (name, problem) in problems {
         let Some(text) = problem.text() else { continue };
-        match last_failure(state, name) {
+        match state.describe_last_failure(name) {
             Some(failure) => {
                 causes.push(format!("{name}: {text}"));
                 first_failure.get_or_insert_with(|| with_changed_fields(&failure, &state.changed_fields(name)));

@@ -2,7 +2,7 @@
 
 use crate::OperationReport;
 use crate::{ClaimKey, FailureKind, Feature, State};
-use hafen_model::{ActionKind, ExecStatus, InstanceId, NodeId, ResourceId};
+use hafen_model::{ActionKind, ExecStatus, FileStatus, InstanceId, NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
 
 /// The shortest pause before a failed start or move is tried again on the same node. The pause doubles after each
@@ -57,6 +57,21 @@ impl State {
         let failures = self.failures_of(resource).into_iter();
         let on_node = failures.filter(|(key, _)| node.is_none_or(|node| key.node == *node));
         on_node.max_by_key(|(_, record)| record.last_failure_ms)
+    }
+
+    /// The newest failure of a resource, with the last lines of its output. A rollback clears it from the state.
+    pub fn describe_last_failure(&self, resource: &ResourceId) -> Option<String> {
+        let newest = self.last_failure(resource, None).map(|(_, record)| record);
+        let (spec, target) = (self.spec()?, self.target.as_ref()?);
+        // A start with the previous files has cleared the failure of that with the new ones.
+        if newest.is_none_or(|record| record.last_failure_ms < target.accepted_ms) {
+            for node in spec.nodes.keys() {
+                if let Some(FileStatus::Refused(reason)) = self.file_status(spec, &resource.into(), node) {
+                    return Some(reason.clone());
+                }
+            }
+        }
+        Some(newest?.failure_text().to_owned())
     }
 
     /// Whether the last reported operation of an instance could not be run. A commit or a cleanup may have cleared its

@@ -309,7 +309,8 @@ fn a_restart_that_halts_leads_to_the_cause() {
     let shop = Shop::new(&shop_manifests(2));
     shop.cluster.lab.node("n1").sh("sed -i 's/status = 200/status = 500/' /srv/shared/backend.py").ok();
     let output = shop.cluster.lab.node("n3").sh_for("hafen restart apis", WAIT_TIMEOUT);
-    assert_contains(&output.stderr, "because the new version of api failed on n1. Next: `hafen why apis`");
+    assert_contains(&output.stderr, "because the new version of api failed on n1; last failure: start of api");
+    assert_contains(&output.stderr, "HTTP status 500");
     assert_contains(
         &shop.cluster.hafen("n3", "why apis").stdout,
         "did not pass in time (`operations.start.timeout` is 10s)",

@@ -91,6 +91,13 @@ fn a_new_version_that_has_crashed_is_not_called_healthy() {
     wait_for_command(&cluster, "n1", "hafen status | grep -q 'd0 .*Started' && rm /run/two");
     wait_for_command(&cluster, "n1", "test -e /run/two && hafen status | grep -q 'd0 .*Started'");
     wait_for_command(&cluster, "n1", "{ hafen status; :; } | grep -q 'monitor of d0 on n1'");
+
+    let mut next_manifests = service("/run/two");
+    next_manifests.insert("other.yaml".into(), dummy("d1", "/run/d1", ""));
+    assert_contains(
+        &cluster.push("n1", &next_manifests, "").stdout,
+        "has let d0 fail; its rollback would undo this one",
+    );
 }
 
 #[test]

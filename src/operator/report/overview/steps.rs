@@ -59,8 +59,8 @@ impl RemedyAdviser<'_> {
             steps.extend(
                 self.suggest_operation(confirm_off, "Use this only if you are sure that the node is powered off. "),
             );
-        } else if let Some(ProblemKind::UpdateHalted { clone, halt, can_roll_back }) = problem {
-            if *can_roll_back {
+        } else if let Some(ProblemKind::UpdateHalted { clone, halt, rollback, .. }) = problem {
+            if rollback.is_some() {
                 steps.extend(self.suggest_operation(Operation::Rollback, ""));
             }
             steps.extend(self.edit_step(halt.resource.as_str()));

@@ -12,12 +12,13 @@ pub mod file_changes;
 pub mod simulation;
 
 use super::remedies::confirm_off_hint;
-use super::text::join_names;
+use super::text::{join_first_names, join_names};
 use crate::types::{EstimateBasis, EstimateView, Impact, OutageView, PlanView, PlannedAction, Unplaced, Untouched};
 use hafen_model::{InstanceId, Kind, PlanId, Reason, Resource, ResourceId, Role, Spec, UpdateObstacle, UpdatePolicy};
 use hafen_plan::{
     self as plan, EstimateSource, PredictedAction, PredictedKind, PredictedOutage, ProposedAssignment, TimeEstimate,
 };
+use hafen_state::deploy::rollout::{Trial, semantic_digest};
 use hafen_state::{Command, Feature, Refusal, State};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,6 +39,7 @@ pub fn spec_for_cluster(mut spec: Spec, state: &State) -> Spec {
 /// The actions and the outages that the manifests in `spec` would cause if they became the target.
 pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     let id = plan_id(spec, state);
+    let trial_warning = failing_trial_warning(spec, state);
     let mut state = state.before_target(spec);
     state.suppose().pass_untried_external_checks(spec);
     let builder = PlanViewBuilder { spec, state: &state, stalled_updates: plan::predict_stalled_updates(spec, &state) };
@@ -63,10 +65,30 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     for (clone, obstacle) in &builder.stalled_updates {
         view.warnings.push(format!("the update of {clone} will not finish: {obstacle}"));
     }
+    view.warnings.extend(trial_warning);
     view.warnings.extend(lost_node_warnings(spec, &state, &actions));
     view.warnings.extend(super::protections::missing_protections_of_plan(&state, spec, &actions));
     client_outages::add_to_plan(spec, &state, &mut view);
     view
+}
+
+/// A commit on top of a bad one that is still on trial is rolled back with it, unless it is the fix.
+fn failing_trial_warning(spec: &Spec, state: &State) -> Option<String> {
+    let deployed = state.spec()?;
+    if !matches!(state.rollout.trial, Trial::On { is_rollback: false, .. })
+        || semantic_digest(deployed) == semantic_digest(spec)
+    {
+        return None;
+    }
+    let failed_names = spec.resources.keys().filter(|name| {
+        state.would_rollback_restore(name)
+            && spec.runs_resource_identically(deployed, name)
+            && state.describe_last_failure(name).is_some()
+    });
+    let names = join_first_names(failed_names.map(ResourceId::as_str))?;
+    Some(format!(
+        "the previous commit is not confirmed, and has let {names} fail; its rollback would undo this one too"
+    ))
 }
 
 /// The actions of a plan leave out every start that waits for an operator.

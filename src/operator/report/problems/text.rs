@@ -13,14 +13,14 @@ use crate::report::remedies::{
 use crate::report::secrets::REKEY_ADVICE;
 use crate::report::text::{join_first_names, join_names};
 use crate::types::compat::{resource_of, without_details};
-use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, ProblemView};
+use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, ProblemView, RollbackBy};
 use hafen_model::compat::{self, ProblemWithFix};
 use hafen_model::{NodeId, ResourceId, duration};
 use hafen_plan::MissingAgent;
 use hafen_state::ClientLink;
 use hafen_state::ReplicaBehindReason;
 use hafen_state::UpdateHaltCause;
-use hafen_state::deploy::rollout::with_changed_fields;
+use hafen_state::deploy::rollout::{reason_with_failure, with_changed_fields};
 use hafen_state::event::describe_suspicion;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -240,16 +240,21 @@ fn describe(kind: &ProblemKind) -> Description {
         }
         ProblemKind::AgentMissing { resource, node, probe_text } => describe_missing_agent(resource, node, probe_text),
 
-        ProblemKind::UpdateHalted { clone, halt, can_roll_back } => {
+        ProblemKind::UpdateHalted { clone, halt, failure, rollback } => {
             let (node, cleanup) = (&halt.node, cleanup_command_hint(clone));
             let next_step = if halt.cause == UpdateHaltCause::BothVersionsFail {
                 format!("repair what {} needs; the update then continues by itself", halt.resource)
-            } else if *can_roll_back {
+            } else if *rollback == Some(RollbackBy::Cluster) {
+                "push a fix after hafen has rolled the commit back".to_owned()
+            } else if *rollback == Some(RollbackBy::Operator) {
                 format!("run `hafen rollback`, or push a fix. If the cause is on {node}, {cleanup}")
             } else {
                 format!("read `hafen why {clone}`. If the cause is on {node}, {cleanup}; otherwise push a fix")
             };
-            Description::new(format!("the update of {clone} has halted")).detail(halt.to_string()).next_step(next_step)
+            let cause = reason_with_failure(halt.to_string(), failure.clone());
+            Description::new(format!("the update of {clone} has halted"))
+                .detail(without_full_stop(&cause))
+                .next_step(next_step)
         }
         ProblemKind::UpdateStalled { clone, at_least } => {
             Description::new(format!("the update of {clone} cannot continue"))
