@@ -200,6 +200,8 @@ pub enum NodeEvent {
     AddressConflicts(hafen_model::spec::address::AddressConflicts),
     /// All resources whose last health check on this node has failed.
     FailingChecks(BTreeSet<ResourceId>),
+    /// Why checks on this node fail, with the last lines of each service.
+    CheckFailures(std::collections::BTreeMap<ResourceId, String>),
     /// What this node now finds wrong with the instances under verification.
     Symptoms(BTreeSet<hafen_state::Symptom>),
     /// Time has passed.

@@ -310,8 +310,9 @@ impl RunnerInner {
 }
 
 fn describe_failure(request: &AgentRequest, outcome: &AgentOutcome) -> String {
+    // The output of a timed-out action names the timeout, and what the service has said until then.
     if outcome.status == ExecStatus::TimedOut {
-        return format!("its {} timed out, and {}", request.kind, super::timeouts::describe(request));
+        return format!("its {} timed out: {}", request.kind, CommandFailure::new(ExecStatus::Failed, &outcome.output));
     }
     CommandFailure::new(outcome.status, &outcome.output).to_string()
 }

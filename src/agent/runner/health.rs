@@ -5,6 +5,7 @@
 //! monitors instead. Probes and stops ignore the check, so its failure never shows that a service is stopped. A check that
 //! cannot be run changes no outcome, and is reported as a warning.
 
+use super::check_failures::RECENT_OUTPUT;
 use super::listening_ports;
 use super::roles::FAILED_PROMOTED;
 use super::{AgentRunner, RunnerInner};
@@ -14,6 +15,7 @@ use hafen_model::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
 use tokio::time::Instant;
 
 /// After the first failure, the other instances have not said yet whether their checks fail too.
@@ -133,6 +135,7 @@ impl RunnerInner {
         let check = self.health_check_for(request);
         if check.is_none() || matches!(request.kind, ActionKind::Start | ActionKind::Stop) {
             self.health_records.clear(&request.instance);
+            self.check_failures.forget(&request.instance.resource);
         }
         let Some(check) = check else { return outcome };
         if !outcome.succeeded(request.kind) {
@@ -191,6 +194,7 @@ impl RunnerInner {
     /// Runs the check once. Returns why the monitor fails, if it does.
     async fn check_health_for_monitor(&self, request: &AgentRequest, check: &HealthCheck) -> Option<String> {
         let result = health::run(&check.method, check.timeout).await;
+        self.note_check_result(&request.instance.resource, &request.definition.resource, &result).await;
         let failures = self.health_records.record(&request.instance, &result);
         let HealthCheckResult::Failed(reason) = result else { return None };
         let times = if failures <= 1 { String::new() } else { format!(" {failures} times in a row") };
@@ -201,7 +205,7 @@ impl RunnerInner {
             tracing::warn!(resource = %request.instance, why, "unhealthy, but not restarted yet");
             return None;
         }
-        Some(failure)
+        Some(self.quote_service(&request.definition.resource, failure, SystemTime::now() - RECENT_OUTPUT).await)
     }
 
     /// Repeats the check while it fails. Returns why the action fails, if the deadline passes or the service ends.
@@ -211,6 +215,8 @@ impl RunnerInner {
         deadline: Instant,
         ports_before: &BTreeSet<u16>,
     ) -> Option<String> {
+        let began =
+            SystemTime::now() - request.timeout.saturating_sub(deadline.saturating_duration_since(Instant::now()));
         let mut last_reason = None;
         loop {
             let check = self.health_check_for(request)?;
@@ -237,7 +243,7 @@ impl RunnerInner {
                 {
                     failure += &format!("; {hint}");
                 }
-                return Some(failure);
+                return Some(self.quote_service(&request.definition.resource, failure, began).await);
             }
             // A guest may take ten minutes to boot, and one that hangs in its boot must not resist a power-off or a
             // drain for that long.

@@ -10,6 +10,7 @@
 
 mod action_secrets;
 mod addresses;
+mod check_failures;
 mod config;
 mod external;
 mod file_sets;
@@ -84,6 +85,7 @@ struct RunnerInner {
     addresses: Arc<FloatingAddresses>,
     guests: guests::GuestRunnerState,
     health_records: health::HealthRecords,
+    check_failures: check_failures::CheckFailures,
     /// The file sets of the newest commit, which have its health checks. `None` until the daemon has passed them.
     deployed_file_sets: std::sync::Mutex<Option<Arc<hafen_model::FileSets>>>,
     /// Allows one operation at a time on each file set.
@@ -169,6 +171,7 @@ impl AgentRunner {
             addresses: Arc::default(),
             guests: Default::default(),
             health_records: Default::default(),
+            check_failures: check_failures::CheckFailures::default(),
             off_readings: Default::default(),
             deployed_file_sets: Default::default(),
             leftovers,

@@ -7,7 +7,7 @@ use super::dbus::load_unit;
 use super::error::SystemdError;
 use super::failure::UnitRunResult;
 use super::unit_state::SystemdUnitState;
-use super::{Systemd, UnitActionResult, journal};
+use super::{Systemd, UnitActionResult, full_unit_name, journal};
 use crate::process::MAX_CAPTURED_OUTPUT_BYTES;
 use hafen_model::ExecStatus;
 use hafen_model::compat::QUOTED_OUTPUT_SEPARATOR;
@@ -51,6 +51,12 @@ impl Systemd {
         match action {
             FailedAction::Job { began } => {
                 since_micros = began.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_micros() as u64;
+                if status == ExecStatus::TimedOut
+                    && let Some((state, run)) = self.last_run(unit).await
+                    && run.awaits_readiness(&state.sub_state)
+                {
+                    sentence = format!("{unit} has `Type=notify`, and has not told systemd that it is ready");
+                }
             }
             FailedAction::Monitor if status == ExecStatus::TimedOut => {}
             FailedAction::Monitor => {
@@ -67,6 +73,12 @@ impl Systemd {
                 (status, format!("{sentence} (journal unavailable: {error})"))
             }
         }
+    }
+
+    /// Adds to a sentence what a running unit has logged since `began`.
+    pub(crate) async fn quote_messages(&self, unit: &str, sentence: String, began: SystemTime) -> String {
+        let failure = (ExecStatus::Exited(1), sentence);
+        self.explain(&full_unit_name(unit), FailedAction::Job { began }, failure).await.1
     }
 
     /// The state of a unit, and how its last run ended. None if systemd does not answer in time.

@@ -27,6 +27,8 @@ type ExecCommand = (String, Vec<String>, bool, u64, u64, u64, u64, u32, i32, i32
 pub(super) struct UnitRunResult {
     /// systemd's `Result`, such as `exit-code` or `oom-kill`. Empty if it is unknown.
     result: String,
+    /// The `Type` of a service.
+    service_type: String,
     main_process: Option<ProcessEnd>,
     /// How long the main process ran, if it has ended.
     main_run_time: Option<Duration>,
@@ -54,6 +56,7 @@ impl UnitRunResult {
         let main_process = ProcessEnd::new(main_code, main_status);
         Ok(Self {
             result: take_property(&mut properties, "Result"),
+            service_type: take_property(&mut properties, "Type"),
             main_process,
             main_run_time: main_process.and(ended_micros.checked_sub(started_micros)).map(Duration::from_micros),
             failed_start_command: START_COMMAND_SETTINGS
@@ -61,6 +64,11 @@ impl UnitRunResult {
                 .find_map(|setting| failed_command(&mut properties, setting)),
             failed_reload_command: failed_command(&mut properties, RELOAD_COMMAND_SETTING),
         })
+    }
+
+    /// Whether the main process runs, and systemd waits for its notification.
+    pub(super) fn awaits_readiness(&self, sub_state: &str) -> bool {
+        sub_state == "start" && self.service_type.starts_with("notify")
     }
 
     /// Why a unit is no longer running. None if systemd has recorded no failure.

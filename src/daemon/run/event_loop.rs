@@ -191,6 +191,9 @@ pub(crate) async fn run(
         if events.iter().any(|event| matches!(event, NodeEvent::OpFinished { .. })) {
             events.push(NodeEvent::FailingChecks(executor.runner.failing_checks()));
         }
+        if events.iter().any(|event| matches!(event, NodeEvent::FailingChecks(_) | NodeEvent::Symptoms(_))) {
+            events.push(NodeEvent::CheckFailures(executor.runner.check_failures()));
+        }
         let has_new_state = events.iter().any(|event| matches!(event, NodeEvent::Committed(_)));
         if has_new_state {
             events.push(NodeEvent::Voters(log.applied_voters()));

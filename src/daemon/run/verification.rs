@@ -101,6 +101,7 @@ impl Watcher {
                 running_check.await
             }
         };
+        note_result(&self.daemon, state, &key.instance.resource, &result).await;
         let (has_run, why) = match result {
             HealthCheckResult::Passed => return None,
             HealthCheckResult::Failed(why) => (true, why),
@@ -126,12 +127,19 @@ async fn check_other_instances(daemon: &Daemon, state: &State) {
     for batch in checks.chunks(MAX_PARALLEL_HEALTH_CHECKS) {
         let results = join_all(batch.iter().map(|(_, check)| daemon.runner().try_health_check(check))).await;
         for ((resource, _), result) in batch.iter().zip(results) {
+            note_result(daemon, state, resource, &result).await;
             if let HealthCheckResult::Failed(_) = result {
                 failing_resources.insert(resource.clone());
             }
         }
     }
     report_other_failing_checks(daemon, failing_resources);
+}
+
+async fn note_result(daemon: &Daemon, state: &State, name: &ResourceId, result: &HealthCheckResult) {
+    if let Some(resource) = state.spec().and_then(|spec| spec.resources.get(name)) {
+        daemon.runner().note_check_result(name, resource, result).await;
+    }
 }
 
 fn report_other_failing_checks(daemon: &Daemon, resources: BTreeSet<ResourceId>) {

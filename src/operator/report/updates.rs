@@ -30,9 +30,10 @@ pub(super) fn update_view(state: &State, update: &RollingUpdate) -> UpdateView {
 fn failure_behind(state: &State, halt: &UpdateHalt) -> Option<String> {
     match halt.cause {
         UpdateHaltCause::Failed | UpdateHaltCause::FilesRejected | UpdateHaltCause::BothVersionsFail => {
-            Some(crate::single_line(&state.describe_last_failure(&halt.resource)?))
+            state.describe_last_failure(&halt.resource).map(|failure| crate::single_line(&failure))
         }
-        UpdateHaltCause::NotInstalled | UpdateHaltCause::Unhealthy(_) => None,
+        UpdateHaltCause::Unhealthy(_) => state.check_failure(&halt.resource).map(str::to_owned),
+        UpdateHaltCause::NotInstalled => None,
     }
 }
 

@@ -62,6 +62,10 @@ pub enum ProblemKind {
     /// The health check of a resource fails on all nodes, which therefore keep running it.
     CheckFailsEverywhere {
         resource: String,
+        /// It may quote the service.
+        failure: Option<String>,
+        /// What a recent commit has changed.
+        changed_fields: Vec<String>,
     },
     /// Another machine answers for a floating address.
     AddressConflict {

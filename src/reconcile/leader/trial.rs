@@ -126,7 +126,7 @@ impl TrialTracker {
             return None;
         }
         let reason = match halt {
-            Some(halt) => reason_with_failure(halt.to_string(), state.describe_last_failure(&halt.resource)),
+            Some(halt) => reason_with_failure(halt.to_string(), state.explain_failure(&halt.resource)),
             None if problems.keys().any(|name| self.pause.is_overdue(name, confirmation, cx.now)) => {
                 describe_problems(state, &problems)
             }
@@ -194,7 +194,7 @@ fn describe_problems(state: &State, problems: &Problems) -> String {
     let (mut causes, mut effects, mut first_failure) = (Vec::new(), Vec::new(), None);
     for (name, problem) in problems {
         let Some(text) = problem.text() else { continue };
-        match state.describe_last_failure(name) {
+        match state.explain_failure(name) {
             Some(failure) => {
                 causes.push(format!("{name}: {text}"));
                 first_failure.get_or_insert_with(|| with_changed_fields(&failure, &state.changed_fields(name)));

@@ -100,6 +100,7 @@ impl Node {
             }
             NodeEvent::AddressConflicts(conflicts) => self.observations.check_reporter.set_address_conflicts(conflicts),
             NodeEvent::Symptoms(symptoms) => self.observations.set_symptoms(symptoms),
+            NodeEvent::CheckFailures(failures) => self.observations.check_reporter.set_failures(failures),
             NodeEvent::FailingChecks(resources) => self.observations.set_failing_checks(resources),
             NodeEvent::Tick => {}
             NodeEvent::Restart => self.lifecycle.request_restart(now),

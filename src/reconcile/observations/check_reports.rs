@@ -23,6 +23,7 @@ pub enum ExternalCheckResult {
 pub(crate) struct CheckReporter {
     external: BTreeMap<ResourceId, ExternalCheck>,
     address_conflicts: AddressConflicts,
+    failures: BTreeMap<ResourceId, String>,
 }
 
 #[derive(Debug, Clone)]
@@ -47,14 +48,24 @@ impl CheckReporter {
         self.address_conflicts = conflicts;
     }
 
+    pub fn set_failures(&mut self, failures: BTreeMap<ResourceId, String>) {
+        self.failures.clear();
+        for (resource, failure) in failures {
+            self.failures.insert(resource, excerpt::summarize(&failure, MAX_REASON_CHARS));
+        }
+    }
+
     pub fn run(&mut self, cx: &Context, out: &mut Output) {
         if !cx.state.has(Feature::CheckReports) {
             return;
         }
         let Some(spec) = cx.state.spec() else { return };
         let committed = cx.state.check_reports.get(cx.node()).cloned().unwrap_or_default();
-        let mut report =
-            CheckReport { external: committed.external.clone(), address_conflicts: self.address_conflicts.clone() };
+        let mut report = CheckReport {
+            external: committed.external.clone(),
+            address_conflicts: self.address_conflicts.clone(),
+            failures: self.failures.clone(),
+        };
         self.external.retain(|resource, _| spec.external_check_on(resource, cx.node()).is_some());
         report.external.retain(|resource, _| spec.external_check_on(resource, cx.node()).is_some());
         for (resource, check) in &self.external {

@@ -74,6 +74,11 @@ impl State {
         Some(newest?.failure_text().to_owned())
     }
 
+    /// Like [`Self::describe_last_failure`], and also for a health check that has failed no operation yet.
+    pub fn explain_failure(&self, resource: &ResourceId) -> Option<String> {
+        self.describe_last_failure(resource).or_else(|| self.check_failure(resource).map(str::to_owned))
+    }
+
     /// Whether the last reported operation of an instance could not be run. A commit or a cleanup may have cleared its
     /// history, while its claim still waits for a stop.
     pub fn was_agent_not_run(&self, key: &ClaimKey) -> bool {

@@ -117,8 +117,8 @@ impl OutOfDateFileSet<'_> {
             Some(FileStatus::Waiting(dependency)) => format!("{update} is waiting for {dependency} to start"),
             Some(FileStatus::Unfit(reason)) => format!("{config} cannot be applied: {reason}"),
             Some(FileStatus::Refused(reason)) => match self.monitor_failure {
-                Some(failure) => format!("{update} failed and was rolled back: {reason}: {failure}"),
-                None => format!("{update} failed and was rolled back: {reason}"),
+                Some(failure) => format!("{update} failed, so the previous files are back: {reason}: {failure}"),
+                None => format!("{update} failed, so the previous files are back: {reason}"),
             },
             Some(FileStatus::Edited(path)) => format!("{config} differs from git: {path} was edited by hand"),
         }

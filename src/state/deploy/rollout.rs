@@ -24,6 +24,7 @@ use crate::{
     AlarmCause, BalancerFaults, DownCause, EventKind, Feature, Override, OverrideKind, Refusal, ServiceCondition,
     State, Target,
 };
+use hafen_model::compat::{QUOTED_OUTPUT_SEPARATOR, split_quoted_output};
 use hafen_model::text::names::join_first_names;
 use hafen_model::{ConfirmedBy, Dependencies, Digest, Incarnation, Location, ResourceId, Revision, Spec, TargetRole};
 use serde::{Deserialize, Serialize};
@@ -196,9 +197,12 @@ pub fn reason_with_failure(summary: String, failure: Option<String>) -> String {
 
 /// `fields` is the result of [`State::changed_fields`].
 pub fn with_changed_fields(failure: &str, fields: &[String]) -> String {
-    match join_first_names(fields) {
-        Some(fields) => format!("{failure}; the commit has changed {fields}"),
-        None => failure.to_owned(),
+    let Some(fields) = join_first_names(fields) else { return failure.to_owned() };
+    match split_quoted_output(failure) {
+        (summary, Some(output)) => {
+            format!("{summary}; the commit has changed {fields}{QUOTED_OUTPUT_SEPARATOR} {output}")
+        }
+        (summary, None) => format!("{summary}; the commit has changed {fields}"),
     }
 }
 
@@ -367,7 +371,8 @@ impl State {
         }) || dependencies.prerequisites_of(resource) != Dependencies::of(last_good).prerequisites_of(resource)
     }
 
-    /// The parameters of a resource, and of those that it needs, that differ from the last good revision.
+    /// The parameters of a resource, and of those that it needs, that differ from the last good revision. For a
+    /// resource that the commit has not changed, the resources that it has changed or removed instead.
     pub fn changed_fields(&self, resource: &ResourceId) -> Vec<String> {
         let (Some(spec), Some(last_good)) = (self.spec(), self.last_good_spec()) else { return Vec::new() };
         let mut fields = Vec::new();
@@ -383,6 +388,11 @@ impl State {
             for key in keys.into_iter().filter(|key| current.params.get(*key) != previous.params.get(*key)) {
                 fields.push(format!("the parameter `{key}` of {name}"));
             }
+        }
+        if fields.is_empty() && spec.runs_resource_identically(last_good, resource) {
+            let changed_names =
+                last_good.resources.keys().filter(|name| !spec.runs_resource_identically(last_good, name));
+            fields.extend(changed_names.map(ToString::to_string));
         }
         fields
     }

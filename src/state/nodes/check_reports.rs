@@ -1,5 +1,6 @@
 //! The checks that a node runs outside of any operation: the health checks of external services, and the question
-//! whether another machine answers for one of its addresses.
+//! whether another machine answers for one of its addresses. Also why other checks fail, for which the stored format of
+//! `observations` has no field.
 
 use crate::apply::ApplyContext;
 use crate::{EventKind, Feature, Refusal, State};
@@ -13,6 +14,8 @@ pub struct CheckReport {
     /// A service is missing until its first check has ended.
     pub external: BTreeMap<ResourceId, ExternalCheckStatus>,
     pub address_conflicts: AddressConflicts,
+    /// Why the health checks of other running services fail. The texts may quote those services.
+    pub failures: BTreeMap<ResourceId, String>,
 }
 
 /// Each reason may quote the output of a program.
@@ -79,6 +82,16 @@ impl State {
 
     pub fn external_check_status(&self, resource: &ResourceId, node: &NodeId) -> Option<&ExternalCheckStatus> {
         self.check_reports.get(node)?.external.get(resource)
+    }
+
+    /// Why the health check of a running resource fails on one of its nodes.
+    pub fn check_failure(&self, resource: &ResourceId) -> Option<&str> {
+        for (key, _) in self.claims_of(resource).filter(|(key, _)| self.is_online(&key.node)) {
+            if let Some(failure) = self.check_reports.get(&key.node).and_then(|report| report.failures.get(resource)) {
+                return Some(failure);
+            }
+        }
+        None
     }
 
     /// The online nodes on which the check of an external service passes.

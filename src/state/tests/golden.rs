@@ -463,6 +463,7 @@ fn format6_sample() -> (Entry, State) {
     let report = crate::CheckReport {
         external: [("web".into(), crate::ExternalCheckStatus::Failed("no answer".into()))].into(),
         address_conflicts: [([192, 0, 2, 80].into(), HardwareAddress::from_bytes(&[2, 0, 0, 0, 0, 9]))].into(),
+        failures: [("db".into(), "no answer".into())].into(),
     };
     state.check_reports.insert("n3".into(), report.clone());
     commands.push(Command::ReportChecks { node: "n3".into(), incarnation, report });

@@ -1,7 +1,7 @@
 //! Tests that a commit is judged by what clients see, and that the first message names the cause.
 
 use hafen_harness::checks::{assert_contains, wait_for_command};
-use hafen_harness::cluster::Cluster;
+use hafen_harness::cluster::{Cluster, with_systemd};
 use hafen_harness::manifests::{Manifests, base_manifests, document, dummy, edit};
 
 fn manifests_with(cluster_spec: &str, documents: &[String]) -> Manifests {
@@ -124,7 +124,10 @@ fn a_commit_that_breaks_an_unchanged_service_is_rolled_back() {
     let cluster = Cluster::with(3, &services("/run/db-one"));
     wait_until_confirmed(&cluster);
     cluster.push("n3", &services("/run/db-two"), "").ok();
-    wait_until_status_contains(&cluster, "was rolled back: .*web: it fails its health check");
+    wait_until_status_contains(
+        &cluster,
+        "was rolled back: .*web: it fails its health check.*the commit has changed db",
+    );
 }
 
 #[test]
@@ -142,4 +145,25 @@ fn a_second_commit_does_not_hide_a_bad_move() {
     wait_until_status_contains(&cluster, "hafen rolls the commit back");
     cluster.push("n3", &services("n2", "/run/two"), "").ok();
     wait_for_command(&cluster, "n1", "test -e /run/web/state");
+}
+
+#[test]
+fn a_service_that_runs_and_does_not_work_is_quoted() {
+    let service = |settings: &str, script: &str| {
+        let unit = format!("[Service]\\n{settings}\\nExecStart=sh -c '{script}; exec sleep infinity'\\n");
+        let spec = format!(
+            "agent: systemd:app, files: {{ /etc/systemd/system/app.service: {{ text: \"{unit}\" }} }}, \
+             health: {{ command: [test, -e, /run/app/ready] }}, operations: {{ start: {{ timeout: 5s }} }}"
+        );
+        manifests_with("", &[document("Resource", "app", &spec)])
+    };
+    let cluster = with_systemd(1, "true");
+    let wait_for_status =
+        |words: &str| wait_for_command(&cluster, "n1", &format!("{{ hafen status; :; }} | grep -q '{words}'"));
+    cluster.push("n1", &service("RuntimeDirectory=app", "touch /run/app/ready"), "").ok();
+    wait_for_status("app .*Started");
+    cluster.push("n1", &service("", "echo waiting for a lock"), "").ok();
+    wait_for_status("Output: waiting for a lock");
+    cluster.push("n1", &service("Type=notify", "true"), "").ok();
+    wait_for_status("has not told systemd that it is ready");
 }

@@ -51,6 +51,6 @@ fn a_container_is_updated_moves_and_outlasts_a_misspelt_key() {
 
     // Podman's generator writes no unit for this file.
     cluster.push("n1", &manifests(1, "Volumes=/srv:/data"), "").ok();
-    wait_for_command(&cluster, "n1", "hafen status | grep -q 'config update for wiki .* was rolled back'");
+    wait_for_command(&cluster, "n1", "hafen status | grep -q 'config update for wiki .* the previous files are back'");
     wait_for_answer(&cluster, 2);
 }

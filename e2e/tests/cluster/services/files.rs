@@ -75,7 +75,7 @@ fn files_and_service_agree_whatever_happens_to_a_single_machine() {
     assert_contains(&cluster.events("n1"), "the edited file is backed up as");
 
     cluster.push("n1", &manifests("poison"), "").ok();
-    wait_until_status_contains(&cluster, "failed and was rolled back");
+    wait_until_status_contains(&cluster, "so the previous files are back");
     wait_until_status_contains(&cluster, "Next: read `hafen logs app --node n1`");
     assert!(!cluster.hafen("n1", "logs app --node n1").ok().is_empty());
     wait_until_service_has_read(&cluster, "first");

@@ -31,8 +31,8 @@ const MAX_REBOOT_MS: u64 = 5 * 60 * 1000;
 /// allow a promotion.
 const PROMOTION_GRACE_MS: u64 = 60_000;
 
-/// How long after a commit a probe may take before the wait for it counts as a problem.
-const PROBE_GRACE_MS: u64 = 10_000;
+/// How long after a commit its probes and restarts may take before what waits for them counts as a problem.
+pub(super) const DEPLOYMENT_GRACE_MS: u64 = 10_000;
 
 /// The root causes, the worst first.
 pub(super) fn root_causes(detector: &ProblemDetector<'_>) -> Vec<Problem> {
@@ -172,11 +172,13 @@ impl<'a> RootCauseFinder<'a> {
         let row = self.blocked_or_waiting_rows[name];
         let HeldUp::Node { name: node, .. } = &row.verdict.held_up else { return false };
         let (state, node) = (self.detector.input.state, NodeId::from(node.as_str()));
+        let resource = ResourceId::from(row.resource());
         row.verdict.verdict == Verdict::Wait
             && state.is_online(&node)
-            && state.awaits_probe(&row.resource().into(), &node)
+            // A unit that comes with the files is probed again when they are written.
+            && (state.awaits_probe(&resource, &node) || state.is_agent_missing(&resource, &node))
             && state.rollout.excused().is_some()
-            && self.detector.input.now_ms() < target.accepted_ms + PROBE_GRACE_MS
+            && self.detector.input.now_ms() < target.accepted_ms + DEPLOYMENT_GRACE_MS
     }
 
     /// Finds the root cause of a blocked or waiting instance, by following its dependencies until one waits for no
@@ -359,7 +361,7 @@ pub(super) fn failures_on_trial(state: &State, other_problems: &[Problem], now_m
     let (Some(confirmation), Trial::On { .. }) = (spec.cluster.confirmation, &state.rollout.trial) else {
         return problems;
     };
-    let since_ms = target.accepted_ms.max(now_ms.saturating_sub(confirmation.healthy_duration.as_millis() as u64));
+    let stable_ms = confirmation.healthy_duration.as_millis() as u64;
     let mut reported = BTreeSet::new();
     for problem in other_problems {
         reported.extend(problem.kind.instance().map(resource_of));
@@ -369,8 +371,9 @@ pub(super) fn failures_on_trial(state: &State, other_problems: &[Problem], now_m
     }
     for name in spec.resources.keys().filter(|name| !reported.contains(name.as_str())) {
         let mut failures = recorded_failures(state, name);
-        failures.retain(|failure| failure.history.last_failure_ms > since_ms);
+        failures.retain(|failure| failure.history.last_failure_ms >= target.accepted_ms);
         if !failures.is_empty()
+            && state.claims_of(name).any(|(_, claim)| now_ms < claim.since_ms + stable_ms)
             && rollback_for(state, name) == Some(RollbackBy::Cluster)
             && state.is_affected_by(spec, name)
         {

@@ -30,7 +30,7 @@ fn external_service_problems(state: &State, name: &ResourceId, check: &HealthChe
         && !check.passes_on_one_node
         && state.claims_of(name).any(|(key, _)| has_failed_on(&key.node))
     {
-        return vec![ProblemKind::CheckFailsEverywhere { resource }];
+        return vec![ProblemKind::CheckFailsEverywhere { resource, failure: None, changed_fields: Vec::new() }];
     }
     let mut problems = Vec::new();
     for node in state.check_reports.keys().filter(|node| state.is_online(node) && !state.is_unmanaged_on(name, node)) {

@@ -22,7 +22,9 @@ pub(crate) use conditions::is_ready_for_fence_test;
 use super::status_input::StatusInput;
 use super::updates::update_problem;
 use crate::report::text::resource_of;
-use crate::types::{DeviceView, DiskView, FencingView, MembershipView, NodeView, Problem, ProblemKind, ResourceView};
+use crate::types::{
+    DeviceView, DiskView, FencingView, MembershipView, NodeView, Problem, ProblemKind, ResourceView, Verdict,
+};
 use hafen_model::FileStatus;
 use hafen_model::{ResourceId, Spec};
 use hafen_plan as plan;
@@ -107,6 +109,7 @@ impl ProblemDetector<'_> {
     pub fn detect(&self) -> Vec<Problem> {
         let mut problem_kinds = Vec::new();
         problem_kinds.extend(self.rebooted_nodes());
+        problem_kinds.extend(self.files_refused_on_trial());
         problem_kinds.extend(self.observed_faults());
         problem_kinds.extend(check_reports::problems(self.input.state));
         problem_kinds.extend(self.sole_voter());
@@ -147,6 +150,17 @@ impl ProblemDetector<'_> {
         rebooted_nodes.map(|node| ProblemKind::NodeRebooted { node: node.name.clone() }).collect()
     }
 
+    /// These are among the conditions too. They come early, because other services may fail as their consequence.
+    fn files_refused_on_trial(&self) -> Vec<ProblemKind> {
+        if self.input.state.rollout.excused().is_none() {
+            return Vec::new();
+        }
+        let file_sets = self.input.state.out_of_date_file_sets();
+        let refused_sets =
+            file_sets.iter().filter(|files| files.in_use && matches!(files.status, Some(FileStatus::Refused(_))));
+        refused_sets.map(conditions::config_files_problem).collect()
+    }
+
     fn observed_faults(&self) -> Vec<ProblemKind> {
         let state = self.input.state;
         let mut problems = Vec::new();
@@ -157,10 +171,27 @@ impl ProblemDetector<'_> {
                 problems.push(ProblemKind::ClientLinkDown { node: node.clone(), link: link.clone(), unreachable });
             }
         }
-        for resource in state.resources_failing_check_everywhere() {
-            problems.push(ProblemKind::CheckFailsEverywhere { resource: resource.to_string() });
+        // A commit may be restarting what the service needs. Its plan has announced that.
+        if self.is_deploying() {
+            return problems;
+        }
+        for name in state.resources_failing_check_everywhere() {
+            let is_on_trial = state.rollout.excused().is_some_and(|excused| !excused.contains(&name));
+            problems.push(ProblemKind::CheckFailsEverywhere {
+                resource: name.to_string(),
+                failure: state.check_failure(&name).map(str::to_owned),
+                changed_fields: if is_on_trial { state.changed_fields(&name) } else { Vec::new() },
+            });
         }
         problems
+    }
+
+    /// Whether the first actions of a commit are in progress.
+    fn is_deploying(&self) -> bool {
+        let Some(target) = &self.input.state.target else { return false };
+        self.input.state.rollout.excused().is_some()
+            && self.input.now_ms() < target.accepted_ms + causes::DEPLOYMENT_GRACE_MS
+            && self.resources.iter().any(|row| row.verdict.verdict == Verdict::Act)
     }
 
     fn missing_agents(&self) -> Vec<ProblemKind> {

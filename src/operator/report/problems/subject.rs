@@ -15,7 +15,7 @@ pub(crate) fn subject(problem: &ProblemKind) -> String {
         Kind::NodeLagging(lag) => format!("lag {}", lag.node),
         Kind::PairAlone { peer, .. } => format!("vote {peer}"),
         Kind::ClientLinkDown { node, link, .. } => format!("link {node} {}", String::from(link.clone())),
-        Kind::CheckFailsEverywhere { resource } => format!("check {resource}"),
+        Kind::CheckFailsEverywhere { resource, .. } => format!("check {resource}"),
         Kind::AddressConflict { address, .. } => format!("address {address}"),
         Kind::ExternalCheckFails { resource, node, .. } => format!("check {resource} {node}"),
         Kind::SeveralExternalPrimaries { resource, .. } => format!("primaries {resource}"),

@@ -149,10 +149,11 @@ fn describe(kind: &ProblemKind) -> Description {
                 description.detail(format!("{clients} cannot reach {}", unreachable.join(", ")))
             }
         }
-        ProblemKind::CheckFailsEverywhere { resource } => {
+        ProblemKind::CheckFailsEverywhere { resource, failure, changed_fields } => {
+            let failure = failure.as_deref().map_or("it keeps running", without_full_stop);
             Description::new(format!("the health check of {resource} fails on all nodes"))
-                .detail("it keeps running; look at its `health`, and at what it depends on".to_owned())
-                .next_step(format!("run `hafen logs {resource}`"))
+                .detail(with_changed_fields(failure, changed_fields))
+                .next_step(format!("run `hafen logs {resource}`, and look at what it depends on"))
         }
         ProblemKind::AddressConflict { node, address, hardware_address } => {
             Description::new(format!("the machine {hardware_address} answers for {address}, which is on {node}"))

@@ -115,6 +115,7 @@ pub fn redacted_state(original: &State) -> State {
     }
     observations.values_mut().flat_map(|node| node.refused_calls.values_mut()).for_each(redact_output);
     for report in check_reports.values_mut() {
+        report.failures.values_mut().for_each(redact_output);
         report.external.values_mut().filter_map(hafen_state::ExternalCheckStatus::reason_mut).for_each(redact_output);
     }
     nodes.values_mut().for_each(redact_node);
