@@ -139,7 +139,7 @@ impl OutOfDateFileSet<'_> {
             FileStatus::Waiting(dependency) => Some(format!("`hafen why {dependency}`")),
             FileStatus::Refused(_) if self.file_set.resource().is_some() => Some(format!(
                 "read `hafen logs {name} --node {node}`. The commit is still deployed. If its config is wrong, push a \
-                 fix or run `hafen rollback`. Otherwise {fix_on_node}"
+                 fix. Otherwise {fix_on_node}"
             )),
             FileStatus::Unfit(_) | FileStatus::Refused(_) => {
                 Some(format!("if the cause is in git, push a fix. Otherwise {fix_on_node}"))
