@@ -99,7 +99,7 @@ fn a_certificate_reloads_only_the_running_service(cluster: &Cluster, files: &mut
 fn an_unhealthy_config_is_rolled_back(cluster: &Cluster, files: &mut Manifests) {
     edit(files, "services.yaml", "state: fine", "state: broken");
     cluster.push("n1", files, "").ok();
-    wait_for_command(cluster, "n1", "hafen status | grep -q 'rolled back: the health check `grep` did not pass'");
+    wait_for_command(cluster, "n1", "hafen status | grep -q 'files are back: the health check `grep` did not pass'");
     cluster.lab.node("n1").sh("grep -q fine /run/shop.loaded").ok();
     edit(files, "services.yaml", "state: broken", "state: fine");
     cluster.push("n1", files, "").ok();
