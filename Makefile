@@ -6,7 +6,7 @@ export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(CURDIR)/target/n
 # Property tests get the same cases in every run, so that a failure can be repeated. Set another seed to try new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help deps build build-release dist verify fix debian-13 agents book distro-test ansible-test test test-full test-changed test-all pack-test demo db-test db-agent-test db-vm-test recipe-test guest-test pair-test cut-over-test balancer-test upgrade-test drbd-test storage-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim crossing mutants advisories clean
+.PHONY: help deps build build-release dist verify fix debian-13 agents book distro-test ansible-test test test-full long-test test-changed test-all pack-test demo db-test db-agent-test db-vm-test recipe-test guest-test pair-test cut-over-test balancer-test upgrade-test drbd-test storage-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim crossing mutants advisories clean
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
@@ -57,8 +57,11 @@ test: ## the quick tests and a few on real clusters, or all whose names contain 
 	@./e2e/deps.sh $(if $(ONLY),test,quick-test)
 	@./e2e/test.sh $(or $(ONLY),--quick)
 
-test-full: deps-test ## the tests that `make test` leaves out, except the long suites (25 minutes)
+test-full: deps-test ## the tests that `make test` leaves out, except the long suites (20 minutes)
 	@./e2e/test.sh --rest
+
+long-test: deps-test ## the longest tests of the console, guests, network managers and the model of leases, and the largest property tests (as root, ten minutes)
+	@./e2e/test.sh --long
 
 test-changed: ## the short forms of the long suites that test what has changed since BASE=origin/main (as root, minutes each)
 	@./e2e/test-all.sh --changed $(or $(BASE),origin/main)

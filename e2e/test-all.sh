@@ -16,6 +16,7 @@ SUITES=(
     'recipe-test ; ONLY=redis ; manifests/|src/cli/author/new/|services/recipes'
     'distro-test ; ONLY=services::recipes::redis ; src/manifest/agents|e2e/distro|hafen.spec|lifecycle/rpm|services/containers'
     'watchdog-test ; CASES=frozen ; watchdog|e2e/vm/(image|power)|src/reconcile/fencing/'
+    'long-test ; ; src/(console|guest|log|manifest|whatif|files|sim|agent)/|schemas/|e2e/(models|harness/chaos)/|/(console|guests|addresses)'
     'mutants ; ; src/sim/|src/model/planted'
     'db-test ; ONLY=faults::random_postgresql_with_three_nodes MINUTES=2 ; src/daemon/databases/|src/reconcile/replication/|e2e/.*/databases/|docs/databases'
     'db-agent-test ; DB=redis ROUNDS=1 ; src/agent/ocf|services/databases/'

@@ -2,7 +2,8 @@
 # Runs the tests that this machine can run, and names the others with the reason.
 #
 # usage: test.sh --quick     `make test`: the quick tests, and a few on real clusters
-#        test.sh --rest      `make test-full`: all others
+#        test.sh --rest      `make test-full`: all others, except the long ones
+#        test.sh --long      `make long-test`
 #        test.sh WORD...     the tests whose names contain one of these
 #
 # No test skips itself: without what it needs, it fails. Only this script leaves tests out, and with CI=true that is
@@ -18,14 +19,18 @@ QUICK_CLUSTER_TESTS='test(/::(a_power_cut_of_the_active_node|without_a_working_f
     test(/::(units_are_resources|one_copy_is_promoted|either_node_continues|a_service_leaves_the_pulled_cable)/) |
     test(/::(a_drain_right_after_replication|a_volume_takes_the_files|each_request_reaches_its_route)/)'
 # These take more than ten seconds each, and a quicker test covers their subject too.
-SLOW_TESTS='test(/^tests::timing::(a_slow_voter|a_lost_leader)|a_state_and_its_export|the_survey_agrees_with_full/) |
-    test(/fifty_nodes_follow|a_flipped_byte|every_edit_of_an_overlay|each_proposed_value|one_node_survives_whatever/) |
+SLOW_TESTS='test(/^tests::timing::(a_slow_voter|a_lost_leader)|each_proposed_value|one_node_survives_whatever/) |
     test(/it_refuses_real_machines|a_machine_takes_the_place_of_a_dead_one|a_primary_outlasts_a_long_tie/)'
+# These take about a minute or more each, and would keep CI from ending within an hour.
+LONG_TESTS='test(/a_state_and_its_export|the_survey_agrees_with_full|fifty_nodes_follow|a_flipped_byte/) |
+    test(/every_edit_of_an_overlay|yaml_language_server|the_lease_of_the_voters_is_safe|each_check_fires_in_a_sabotaged/) |
+    test(/an_operator_sees_acts|a_change_in_the_console|a_browser_has_its_screen|a_running_guest_gets_media/) |
+    test(/::network_managers::addresses_outlast/)'
 
 mode=${1:-}
 reasons=()
 filters=()
-quick="(not binary(cluster) | $QUICK_CLUSTER_TESTS) - ($SLOW_TESTS)"
+quick="(not binary(cluster) | $QUICK_CLUSTER_TESTS) - ($SLOW_TESTS) - ($LONG_TESTS)"
 
 skip_unless() { # REASON FILTER COMMAND...: the tests of nextest's FILTER need what COMMAND checks
     if ! "${@:3}" >/dev/null 2>&1; then
@@ -99,7 +104,8 @@ fi
 
 case $mode in
 --quick) wanted=$quick; shift ;;
---rest) wanted="not ($quick)"; shift ;;
+--rest) wanted="all() - ($quick) - ($LONG_TESTS)"; shift ;;
+--long) wanted=$LONG_TESTS; shift ;;
 *) wanted='all()' ;;
 esac
 selected="($wanted)"
@@ -112,6 +118,6 @@ status=0
 report_skipped
 if [ "$mode" = --quick ]; then
     count=$("$CARGO" nextest list "${TARGETS[@]}" --cargo-quiet --message-format oneline -E "not ($quick)" | wc -l)
-    echo "Left out: $count tests that are slow, need a large package, or run on real clusters. \`make test-full\` runs them."
+    echo "Left out: $count tests that are slow, need a large package, or run on real clusters. \`make test-full long-test\` runs them."
 fi
 exit "$status"
