@@ -200,7 +200,7 @@ impl Node {
     fn notify_proposer(&mut self, tag: &ProposalTag, outcome: CommandOutcome<'_>) {
         use CommandOutcome::{Answered, Failed};
         match (tag, outcome) {
-            (ProposalTag::Op(key), Answered(_)) => self.ops.on_report_answered(key),
+            (ProposalTag::Op(key), Answered(answer)) => self.ops.on_report_answered(key, answer, self.cx.now),
             (ProposalTag::Op(key), Failed) => self.ops.on_report_failed(key),
             (ProposalTag::Probe(resource), Answered(_)) => self.probes.on_report_answered(resource),
             (ProposalTag::Probe(resource), Failed) => self.probes.on_report_failed(resource),

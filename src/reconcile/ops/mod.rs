@@ -26,7 +26,7 @@ use address_repairs::AddressRepairs;
 use exec_retries::AgentExecRetries;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Epoch, InstanceId, LogIndex, MonitorResult, OperationSettings, ResourceId};
-use hafen_state::{Claim, ClaimKey, Command, Phase};
+use hafen_state::{Claim, ClaimKey, Command, Phase, Refusal};
 use migrations::Migrations;
 use monitors::Monitors;
 use std::collections::{BTreeMap, BTreeSet};
@@ -179,11 +179,14 @@ impl InstanceOperations {
     }
 
     /// Ends the operation on this instance, because the log has accepted or refused its report. A refusal means that
-    /// the state has changed in the meantime, so the report is not repeated.
-    pub fn on_report_answered(&mut self, key: &ClaimKey) {
-        if self.current_ops.get(key).is_some_and(InstanceOperation::is_report_proposed) {
-            self.current_ops.remove(key);
+    /// the state has changed in the meantime, so the report is not repeated. A monitor is, because it may have found
+    /// a failure that would otherwise go unnoticed for a whole interval.
+    pub fn on_report_answered(&mut self, key: &ClaimKey, answer: &Result<(), Refusal>, now: Duration) {
+        let Some(op) = self.current_ops.get(key).filter(|op| op.is_report_proposed()) else { return };
+        if op.kind == ActionKind::Monitor && *answer == Err(Refusal::StaleObservation) {
+            self.monitors.repeat(key, op.monitor_kind, now);
         }
+        self.current_ops.remove(key);
     }
 
     /// Marks the report of an operation to be proposed again, because its proposal has failed.

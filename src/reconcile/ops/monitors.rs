@@ -85,6 +85,17 @@ impl Monitors {
         }
     }
 
+    /// Makes a monitor that has ended due again.
+    pub fn repeat(&mut self, key: &ClaimKey, kind: MonitorKind, now: Duration) {
+        let Some(schedule) = self.schedules.get_mut(key) else { return };
+        let due_at = now + MIN_MONITOR_GAP;
+        match kind {
+            MonitorKind::Regular => schedule.due_at = schedule.due_at.min(due_at),
+            MonitorKind::Deep => schedule.deep_monitor_due_at = Some(due_at),
+            MonitorKind::HealthCheck => schedule.health_check_due_at = Some(due_at),
+        }
+    }
+
     /// Stops monitoring and watching the instances whose claims are no longer held.
     pub fn retain_claims(&mut self, is_held: impl Fn(&ClaimKey, Epoch) -> bool, out: &mut Output) {
         self.schedules.retain(|key, schedule| is_held(key, schedule.epoch));

@@ -100,6 +100,31 @@ fn failure_of_the_deep_monitor_fails_the_service() {
     assert!(fixture.state.history[&claim_key("db@n1")].fail_count >= 3);
 }
 
+#[test]
+fn a_failure_that_the_log_refuses_as_outdated_is_looked_for_again_at_once() {
+    for failing_depth in [None, Some(20)] {
+        let mut fixture = NodeFixture::new(|cluster| {
+            let deep_monitor = Some(DeepMonitor { interval: Duration::from_secs(600), ..DEEP_MONITOR });
+            configure_monitors(cluster, MonitorDepths { deep_monitor, ..MonitorDepths::default() });
+            cluster.resource_mut("db").operations.get_mut(&OpName::Monitor).unwrap().interval = Duration::from_secs(60);
+        });
+        fixture.add_assignment("db@n1");
+        fixture.sync_state();
+        let is_failing = |request: &AgentRequest| request.kind == ActionKind::Monitor && request.depth == failing_depth;
+        while !fixture.running_ops.iter().any(|(_, request)| is_failing(request)) {
+            fixture.advance(Duration::from_millis(500), agent_succeeds);
+        }
+        // The claim changes while the monitor runs, as it does when a restarted daemon joins.
+        fixture.state.index.0 += 1;
+        fixture.state.claims.get_mut(&claim_key("db@n1")).unwrap().changed_at = fixture.state.index;
+        fixture.sync_state();
+        fixture.advance(Duration::from_secs(2), |request| {
+            if is_failing(request) { ExecStatus::Exited(1) } else { agent_succeeds(request) }
+        });
+        assert!(fixture.state.history[&claim_key("db@n1")].fail_count > 0, "depth {failing_depth:?}");
+    }
+}
+
 fn fixture_with_health_interval() -> NodeFixture {
     let mut fixture = NodeFixture::new(|cluster| {
         cluster.resource_mut("db").operations.get_mut(&OpName::Monitor).unwrap().interval = Duration::from_secs(10);
