@@ -6,7 +6,7 @@
 use super::git::{GitError, run_git};
 use super::node_checks::check_on_nodes;
 use super::refusal::PushRefusal;
-use super::revert::overlap_with_rollback;
+use super::revert::{RollbackOverlap, overlap_with_rollback};
 use super::revision::read_manifests;
 use super::worker::{self, CheckResult, Requester, WorkerError};
 use crate::shared::Daemon;
@@ -44,6 +44,8 @@ pub(crate) struct CheckedRevision {
     /// The commit that was the target when the check began. The pushed revision was checked against the rules of that
     /// commit.
     pub target_at_check: Option<Revision>,
+    /// Whether the revision applies all that was rolled back, without an attempt to fix it.
+    pub repeats_rolled_back_commits: bool,
 }
 
 /// The manifests of a revision.
@@ -137,7 +139,13 @@ pub(crate) async fn check_pushed_revision(daemon: &Daemon, request: &PushRequest
             let finding_code = Code::UnusableFile.to_string();
             let diagnostics = problems.iter().map(|problem| problem.to_diagnostic(&finding_code)).collect();
             let manifests = CheckedManifests { diagnostics, ..CheckedManifests::default() };
-            return Ok(CheckedRevision { manifests, revision, options, target_at_check });
+            return Ok(CheckedRevision {
+                manifests,
+                revision,
+                options,
+                target_at_check,
+                repeats_rolled_back_commits: false,
+            });
         }
         Err(GitError::Source(error)) if error.is_refusal() => {
             return Err(ApiError::new(ErrorCode::Usage, error.to_string()));
@@ -154,10 +162,10 @@ pub(crate) async fn check_pushed_revision(daemon: &Daemon, request: &PushRequest
         }
         Err(error @ (WorkerError::Busy | WorkerError::Failed(_))) => return Err(error.into()),
     };
-    // The comparison fails for a commit that moves the manifests, which is no reason to refuse it.
-    if let Some(plan) = &mut manifests.plan
-        && let Ok(overlap) = overlap_with_rollback(&repo, &state, &revision).await
-    {
+    let mut overlap = RollbackOverlap::default();
+    if let Some(plan) = &mut manifests.plan {
+        // The comparison fails for a commit that moves the manifests, which is no reason to refuse it.
+        overlap = overlap_with_rollback(&repo, &state, &revision).await.unwrap_or_default();
         plan.warnings.extend(overlap.warning());
     }
     if manifests.refusal.is_none()
@@ -174,7 +182,8 @@ pub(crate) async fn check_pushed_revision(daemon: &Daemon, request: &PushRequest
     {
         manifests.refusal = Some(refusal);
     }
-    Ok(CheckedRevision { manifests, revision, options, target_at_check })
+    let repeats_rolled_back_commits = overlap.applies_all_again();
+    Ok(CheckedRevision { manifests, revision, options, target_at_check, repeats_rolled_back_commits })
 }
 
 pub(super) fn repo_with_pushed_objects(daemon: &Daemon, request: &PushRequest) -> Repo {

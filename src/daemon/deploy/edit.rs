@@ -9,7 +9,6 @@ use super::git::{GitError, run_git};
 use super::node_checks::check_on_nodes;
 use super::push::{PushOutcome, push_revision};
 use super::refusal::PushRefusal;
-use super::revert::overlap_with_rollback;
 use crate::shared::Daemon;
 use hafen_api::report::planned::approval::approval_id;
 use hafen_api::transport::backend::{ClusterBackend, EditOutcome};
@@ -101,11 +100,11 @@ pub(super) async fn submit_commit(
     let mut refusal = checked_manifests.refusal;
     let mut is_approved = false;
     if let Some(plan) = &mut view.check.plan {
-        if let Some(tip) = &state.rollout.git_tip {
-            let overlap = overlap_with_rollback(daemon.repo(), state, &revision).await.map_err(ApiError::internal)?;
-            if refusal.is_none() && overlap.applies_all_again() && !checked_revision.options.allow_held {
-                refusal = Some(PushRefusal::BuildsOnRolledBackCommit { tip: tip.clone() });
-            }
+        if let Some(tip) = &state.rollout.git_tip
+            && checked_revision.repeats_rolled_back_commits
+            && !checked_revision.options.allow_held
+        {
+            refusal.get_or_insert(PushRefusal::BuildsOnRolledBackCommit { tip: tip.clone() });
         }
         let changed_documents: Vec<&String> = plan.changes.iter().map(|change| &change.object).collect();
         view.approval = Some(approval_id(state, plan, &(request_digest, changed_documents)));

@@ -136,7 +136,7 @@ async fn propose_checked_revision(
     pusher_name: &str,
     warnings: &mut Vec<String>,
 ) -> Result<PushOutcome, ApiError> {
-    let CheckedRevision { manifests, revision, options, target_at_check } = checked_revision;
+    let CheckedRevision { manifests, revision, options, target_at_check, .. } = checked_revision;
     if let Some(refusal) = manifests.refusal {
         return Ok(PushOutcome::Refused(refusal));
     }
