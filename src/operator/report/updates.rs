@@ -3,6 +3,7 @@
 use crate::types::{ProblemKind, RollbackBy, UpdateView};
 use hafen_model::{NodeId, ResourceId, UpdateObstacle};
 use hafen_plan::RollingUpdate;
+use hafen_state::deploy::changed_fields::with_changed_fields;
 use hafen_state::deploy::rollout::{Trial, reason_with_failure};
 use hafen_state::{State, UpdateHalt, UpdateHaltCause};
 
@@ -28,13 +29,17 @@ pub(super) fn update_view(state: &State, update: &RollingUpdate) -> UpdateView {
 }
 
 fn failure_behind(state: &State, halt: &UpdateHalt) -> Option<String> {
-    match halt.cause {
+    let failure = match halt.cause {
         UpdateHaltCause::Failed | UpdateHaltCause::FilesRejected | UpdateHaltCause::BothVersionsFail => {
             state.describe_last_failure(&halt.resource).map(|failure| crate::single_line(&failure))
         }
         UpdateHaltCause::Unhealthy(_) => state.check_failure(&halt.resource).map(str::to_owned),
         UpdateHaltCause::NotInstalled => None,
+    }?;
+    if state.halt_caused_by_target() != Some(halt) {
+        return Some(failure);
     }
+    Some(with_changed_fields(&failure, &state.changed_fields(&halt.resource)))
 }
 
 /// The problem of an update that does not continue by itself.

@@ -6,7 +6,7 @@
 //! resources, what an operator stopped, lost replicas, and resources that did not work before the commit either.
 
 use crate::context::Context;
-use hafen_model::{Dependencies, InstanceId, Reason, ResourceId, Spec};
+use hafen_model::{Dependencies, FileStatus, InstanceId, Reason, ResourceId, Spec};
 use hafen_plan::{self as plan, InstanceVerdict};
 use hafen_state::{
     BalancerFaults, DownCause, Feature, Override, OverrideKind, OverrideScope, Phase, ServiceCondition, State,
@@ -111,7 +111,7 @@ impl ClusterHealth<'_> {
         let operator_stops = plan::operator_stops(spec, state, self.plan_verdicts);
         for (instance, verdict) in self.plan_verdicts.iter().chain(cx.graph.verdicts()) {
             if operator_stops.stop_affecting(instance, verdict).is_none()
-                && let Some(text) = problem_in_verdict(instance, verdict)
+                && let Some(text) = problem_in_verdict(state, instance, verdict)
             {
                 let is_blocked = matches!(verdict, InstanceVerdict::Blocked(_));
                 let is_pending = !is_blocked && is_untried_and_harmless(state, &instance.resource);
@@ -142,8 +142,12 @@ fn add_symptoms(state: &State, problems: &mut Problems) {
 fn add_file_problems(state: &State, problems: &mut Problems) {
     for file_set in state.out_of_date_file_sets().iter().filter(|file_set| file_set.is_behind()) {
         let name = ResourceId::from(file_set.file_set.name());
-        if file_set.is_under_way() && state.describe_last_failure(&name).is_none() {
+        let has_failure = state.describe_last_failure(&name).is_some();
+        if file_set.is_under_way() && !has_failure {
             add_problem(problems, &name, Problem::NotYet);
+        } else if has_failure && matches!(file_set.status, Some(FileStatus::Refused(_))) {
+            // The reason for a rollback quotes the failure anyway.
+            problems.insert(name, Problem::OfCommit(format!("its config update on {} failed", file_set.node)));
         } else {
             problems.insert(name, Problem::OfCommit(file_set.description()));
         }
@@ -173,10 +177,10 @@ pub(super) fn has_turn_in_verification(state: &State) -> bool {
 
 /// Describes the problem in the planner's verdict about an instance. Returns `None` if there is none, or if it is one
 /// only when clients notice it.
-fn problem_in_verdict(instance: &InstanceId, verdict: &InstanceVerdict) -> Option<String> {
+fn problem_in_verdict(state: &State, instance: &InstanceId, verdict: &InstanceVerdict) -> Option<String> {
     match verdict {
         InstanceVerdict::Keep => None,
-        InstanceVerdict::Act => Some("an action is still pending".into()),
+        InstanceVerdict::Act => Some(describe_pending_action(state, &instance.resource)),
         InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason) => match reason {
             Reason::Unmanaged
             | Reason::NodeLost { .. }
@@ -186,6 +190,26 @@ fn problem_in_verdict(instance: &InstanceId, verdict: &InstanceVerdict) -> Optio
             reason => Some(reason.message_for(&instance.resource)),
         },
     }
+}
+
+/// Names the operation that holds a resource up. The other instances of a clone may only wait for it.
+fn describe_pending_action(state: &State, name: &ResourceId) -> String {
+    for (key, claim) in state.claims_of(name) {
+        let operation = match claim.phase {
+            Phase::Running => continue,
+            Phase::Starting => "start",
+            Phase::Promoting => "promotion",
+            Phase::Demoting => "demotion",
+            Phase::Stopping => "stop",
+            Phase::Reloading => "reload",
+            Phase::MigratingTo | Phase::MigratingFrom | Phase::Migrated => "migration",
+        };
+        let awaits_check = matches!(claim.phase, Phase::Starting | Phase::Promoting | Phase::Reloading)
+            && state.spec().is_some_and(|spec| spec.files.health_check(name).is_some());
+        let detail = if awaits_check { " with a passed health check" } else { "" };
+        return format!("its {operation} on {} has not ended{detail}", key.node);
+    }
+    "an action is still pending".to_owned()
 }
 
 /// Keeps the first problem of a resource, unless that only waits.

@@ -13,7 +13,8 @@ use crate::context::Context;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ConfirmedBy, LogIndex, ResourceId, Revision, Spec};
 use hafen_plan::{self as plan, TargetProposal, WaivedChecks};
-use hafen_state::deploy::rollout::{Trial, reason_with_failure, with_changed_fields};
+use hafen_state::deploy::changed_fields::with_changed_fields;
+use hafen_state::deploy::rollout::{Trial, reason_with_failure};
 use hafen_state::{Command, Feature, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -126,7 +127,7 @@ impl TrialTracker {
             return None;
         }
         let reason = match halt {
-            Some(halt) => reason_with_failure(halt.to_string(), state.explain_failure(&halt.resource)),
+            Some(halt) => reason_with_failure(halt.to_string(), failure_with_changed_fields(state, &halt.resource)),
             None if problems.keys().any(|name| self.pause.is_overdue(name, confirmation, cx.now)) => {
                 describe_problems(state, &problems)
             }
@@ -189,15 +190,19 @@ fn is_update_paused_by_maintenance(state: &State, resource: &ResourceId) -> bool
     spec.clone_with_update_of(resource).is_some_and(|clone| !state.turns_paused_by_maintenance(spec, clone).is_empty())
 }
 
+fn failure_with_changed_fields(state: &State, name: &ResourceId) -> Option<String> {
+    Some(with_changed_fields(&state.explain_failure(name)?, &state.changed_fields(name)))
+}
+
 /// The resources with a recorded failure come first, because the others may only wait for them.
 fn describe_problems(state: &State, problems: &Problems) -> String {
     let (mut causes, mut effects, mut first_failure) = (Vec::new(), Vec::new(), None);
     for (name, problem) in problems {
         let Some(text) = problem.text() else { continue };
-        match state.explain_failure(name) {
+        match failure_with_changed_fields(state, name) {
             Some(failure) => {
                 causes.push(format!("{name}: {text}"));
-                first_failure.get_or_insert_with(|| with_changed_fields(&failure, &state.changed_fields(name)));
+                first_failure.get_or_insert(failure);
             }
             None => effects.push(format!("{name}: {text}")),
         }
@@ -207,5 +212,11 @@ fn describe_problems(state: &State, problems: &Problems) -> String {
         let hidden_count = texts.split_off(MAX_PROBLEMS_SHOWN).len();
         texts.push(format!("and {hidden_count} more"));
     }
-    reason_with_failure(format!("not healthy in time ({})", texts.join("; ")), first_failure)
+    let mut summary = format!("not healthy in time ({})", texts.join("; "));
+    if first_failure.is_none()
+        && let Some((name, _)) = problems.iter().find(|(_, problem)| problem.text().is_some())
+    {
+        summary = with_changed_fields(&summary, &state.changed_fields(name));
+    }
+    reason_with_failure(summary, first_failure)
 }

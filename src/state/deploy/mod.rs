@@ -1,5 +1,6 @@
 //! The target: how a commit becomes the target, its trial, and the commit statuses for the git hosting service.
 
+pub mod changed_fields;
 mod failures;
 pub(crate) mod outbox;
 pub(crate) mod renames;

@@ -24,8 +24,6 @@ use crate::{
     AlarmCause, BalancerFaults, DownCause, EventKind, Feature, Override, OverrideKind, Refusal, ServiceCondition,
     State, Target,
 };
-use hafen_model::compat::{QUOTED_OUTPUT_SEPARATOR, split_quoted_output};
-use hafen_model::text::names::join_first_names;
 use hafen_model::{ConfirmedBy, Dependencies, Digest, Incarnation, Location, ResourceId, Revision, Spec, TargetRole};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -195,17 +193,6 @@ pub fn reason_with_failure(summary: String, failure: Option<String>) -> String {
     }
 }
 
-/// `fields` is the result of [`State::changed_fields`].
-pub fn with_changed_fields(failure: &str, fields: &[String]) -> String {
-    let Some(fields) = join_first_names(fields) else { return failure.to_owned() };
-    match split_quoted_output(failure) {
-        (summary, Some(output)) => {
-            format!("{summary}; the commit has changed {fields}{QUOTED_OUTPUT_SEPARATOR} {output}")
-        }
-        (summary, None) => format!("{summary}; the commit has changed {fields}"),
-    }
-}
-
 /// For a forge, where more people may read it than may read the output of programs.
 pub fn reason_without_failure(reason: &str) -> &str {
     reason.split_once(FAILURE_SEPARATOR).map_or(reason, |(summary, _)| summary)
@@ -371,41 +358,19 @@ impl State {
         }) || dependencies.prerequisites_of(resource) != Dependencies::of(last_good).prerequisites_of(resource)
     }
 
-    /// The parameters of a resource, and of those that it needs, that differ from the last good revision. For a
-    /// resource that the commit has not changed, the resources that it has changed or removed instead.
-    pub fn changed_fields(&self, resource: &ResourceId) -> Vec<String> {
-        let (Some(spec), Some(last_good)) = (self.spec(), self.last_good_spec()) else { return Vec::new() };
-        let mut fields = Vec::new();
-        for name in [resource].into_iter().chain(Dependencies::of(spec).prerequisites_of(resource)) {
-            let (Some(current), Some(previous)) = (spec.resources.get(name), last_good.resources.get(name)) else {
-                continue;
-            };
-            if current.agent != previous.agent {
-                fields.push(format!("the agent of {name}"));
-                continue;
-            }
-            let keys = BTreeSet::from_iter(current.params.keys().chain(previous.params.keys()));
-            for key in keys.into_iter().filter(|key| current.params.get(*key) != previous.params.get(*key)) {
-                fields.push(format!("the parameter `{key}` of {name}"));
-            }
-        }
-        if fields.is_empty() && spec.runs_resource_identically(last_good, resource) {
-            let changed_names =
-                last_good.resources.keys().filter(|name| !spec.runs_resource_identically(last_good, name));
-            fields.extend(changed_names.map(ToString::to_string));
-        }
-        fields
-    }
-
     /// Whether the last good target has this service, also under another name.
     pub fn is_in_last_good(&self, name: &ResourceId) -> bool {
-        let (Some(spec), Some(last_good)) = (self.spec(), self.last_good_spec()) else { return false };
-        if last_good.resources.contains_key(name) {
-            return true;
+        self.name_in_last_good(name).is_some()
+    }
+
+    pub(super) fn name_in_last_good(&self, name: &ResourceId) -> Option<&ResourceId> {
+        let (spec, last_good) = (self.spec()?, self.last_good_spec()?);
+        if let Some((same_name, _)) = last_good.resources.get_key_value(name) {
+            return Some(same_name);
         }
-        let Some(resource) = spec.resources.get(name) else { return false };
+        let resource = spec.resources.get(name)?;
         let mut removed = last_good.resources.iter().filter(|(name, _)| !spec.resources.contains_key(*name));
-        removed.any(|(_, previous)| spec.is_same_service(previous, resource))
+        removed.find(|(_, previous)| spec.is_same_service(previous, resource)).map(|(name, _)| name)
     }
 
     /// The spec to which a rollback would return.

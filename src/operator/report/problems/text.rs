@@ -20,7 +20,8 @@ use hafen_plan::MissingAgent;
 use hafen_state::ClientLink;
 use hafen_state::ReplicaBehindReason;
 use hafen_state::UpdateHaltCause;
-use hafen_state::deploy::rollout::{reason_with_failure, with_changed_fields};
+use hafen_state::deploy::changed_fields::with_changed_fields;
+use hafen_state::deploy::rollout::reason_with_failure;
 use hafen_state::event::describe_suspicion;
 use std::collections::{BTreeMap, BTreeSet};
 
