@@ -4,7 +4,8 @@ use crate::faults::Fault;
 use crate::schedule::Schedule;
 use crate::testing::{run_for, run_until_condition};
 use crate::world::Sim;
-use hafen_model::{CommitConfirmation, ConfirmedBy, Spec};
+use crate::world::agents::SimulatedBehavior;
+use hafen_model::{ActionKind, CommitConfirmation, ConfirmedBy, Spec};
 use hafen_state::deploy::rollout::Trial;
 use std::time::Duration;
 
@@ -54,4 +55,20 @@ fn time_without_a_quorum_counts_neither_for_a_commit_nor_against_it() {
 fn a_leader_that_has_stalled_looks_again_before_it_confirms() {
     let stall = Fault::DaemonStalled { host: 0, duration_ms: OUTAGE_MS };
     assert!(confirmation_delay_ms(sim_on_trial(&["n1"]), stall) >= HEALTHY_MS);
+}
+
+#[test]
+fn a_rollback_during_a_start_names_that_start_and_what_has_changed() {
+    let mut sim = sim_on_trial(&["n1"]);
+    run_until_condition(&mut sim, |sim| !is_on_trial(sim));
+    sim.hosts[0].permanent_action_faults.insert(("/run/db".into(), ActionKind::Start), SimulatedBehavior::Hangs);
+    sim.spec.resources.get_mut("db").unwrap().params.insert("version".into(), "2".into());
+    // It passes before the start times out.
+    sim.spec.cluster.confirmation.as_mut().unwrap().deadline = Duration::from_secs(1);
+    sim.push();
+    run_for(&mut sim, OUTAGE_MS);
+    assert_eq!(
+        sim.newest_state().rollout.rolled_back[0].reason,
+        "not healthy in time (db: its start on n1 has not ended); the commit has changed the parameter `version` of db"
+    );
 }

@@ -109,7 +109,7 @@ mod tests {
 
     fn spec_with_file(name: &ResourceId, template_path: &str, text: &str, version: i64) -> Spec {
         let mut spec = Spec::with_voters(&["n1"]);
-        spec.add_resource(name.as_str());
+        spec.add_resource(name.as_str()).params.clear();
         let mut part = FileSetPart::default();
         part.params.0.push(("version".into(), ParamValue::Integer(version)));
         part.files.insert("/etc/web.conf".into(), FileSource { template: template_path.into(), ..Default::default() });
