@@ -210,6 +210,10 @@ pub enum Feature {
     CheckReports,
     /// A commit is confirmed only while clients can use the services that they could use before it.
     TrialsAskClients,
+    /// A rollback clears the failures since its commit. A start that is under way keeps no failures from being cleared.
+    RollbacksClearFailures,
+    /// The message about a failed operation has room for the output of a service beside the reason of its check.
+    LongFailureTexts,
 }
 
 impl Feature {
@@ -313,6 +317,8 @@ impl Feature {
             | Self::LinkConfirmations
             | Self::CheckReports
             | Self::TrialsAskClients
+            | Self::RollbacksClearFailures
+            | Self::LongFailureTexts
             | Self::LostReplicasHoldNothingUp => 6,
         }
     }

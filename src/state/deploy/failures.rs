@@ -1,10 +1,10 @@
 //! Which failures a new target clears, so that a push which fixes a service also starts it.
 
 use super::renames::Renames;
-use crate::{Feature, State};
+use crate::{Claim, ClaimKey, Feature, Phase, State};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{Dependencies, Digest, OnChange, ResourceId, Spec};
-use std::collections::BTreeSet;
+use hafen_model::{ActionKind, Dependencies, Digest, NodeId, OnChange, ResourceId, Spec};
+use std::collections::{BTreeMap, BTreeSet};
 
 impl State {
     /// Forgets the failures of the resources that the next spec changes, so that they are started again.
@@ -47,7 +47,7 @@ impl State {
     }
 
     /// A service may have failed because of something that it needs, such as an address with a typo. A service that
-    /// still has a claim keeps its failures, so that a failed stop stays blocked.
+    /// still runs or stops keeps its failures, so that a failed stop stays blocked.
     fn forget_failures_of_dependants(&mut self, next_spec: &Spec, renames: &Renames) {
         let Some(current_spec) = self.spec() else { return };
         if self.failed_resources().next().is_none() {
@@ -56,11 +56,55 @@ impl State {
         let changed_resources =
             next_spec.resources.keys().filter(|name| is_new_or_changed(current_spec, next_spec, name));
         let mut dependants = Dependencies::of(next_spec).dependants_of(changed_resources);
-        for key in self.claims.keys() {
+        for key in self.started_claims() {
             // A claim keeps the old name of a renamed service.
             dependants.remove(renames.get(&key.instance.resource).unwrap_or(&key.instance.resource));
         }
         self.history.retain(|key, _| !dependants.contains(&key.instance.resource));
+        if self.has(Feature::RollbacksClearFailures) {
+            self.excuse_running_operations(|key| dependants.contains(&key.instance.resource));
+        }
+    }
+
+    /// Before a rollback: the commit may have broken any service. Each instance that it has left down is tried again. A
+    /// service that has found another node stays there.
+    pub(super) fn forget_failures_since_commit(&mut self) {
+        let (Some(spec), Some(target)) = (self.spec_if_has(Feature::RollbacksClearFailures), &self.target) else {
+            return;
+        };
+        let mut nodes_by_started_resource: BTreeMap<&ResourceId, Vec<&NodeId>> = BTreeMap::new();
+        for key in self.started_claims() {
+            nodes_by_started_resource.entry(&key.instance.resource).or_default().push(&key.node);
+        }
+        let mut cleared_keys = Vec::new();
+        for (key, record) in &self.history {
+            let is_down = match nodes_by_started_resource.get(&key.instance.resource) {
+                Some(nodes) => spec.clone_of(&key.instance.resource).is_some() && !nodes.contains(&&key.node),
+                None => true,
+            };
+            // `last_failure_ms` is that of the last `Tick`, which may be older than the commit.
+            if is_down && record.fail_count > 0 && record.at_ms >= target.accepted_ms {
+                cleared_keys.push(key.clone());
+            }
+        }
+        for key in cleared_keys {
+            self.history.remove(&key);
+        }
+        self.excuse_running_operations(|_| true);
+    }
+
+    /// The claims of the instances that have got beyond their start.
+    fn started_claims(&self) -> impl Iterator<Item = &ClaimKey> {
+        let ignores_starts = self.has(Feature::RollbacksClearFailures);
+        self.claims.iter().filter(move |(_, claim)| !(ignores_starts && is_starting(claim))).map(|(key, _)| key)
+    }
+}
+
+/// Whether the start is under way, or has failed.
+fn is_starting(claim: &Claim) -> bool {
+    match &claim.failure {
+        Some(failure) => failure.action == ActionKind::Start,
+        None => claim.phase == Phase::Starting,
     }
 }
 

@@ -262,9 +262,12 @@ impl State {
     ) {
         let mut excused_resources = BTreeSet::new();
         for (name, digest) in unhealthy_definitions {
-            if self.current_definitions.get(&name) == Some(&digest)
-                && (is_rollback || !self.has_unconfirmed_version(spec, &name))
-            {
+            let may_be_harmed_by_commit = if is_rollback {
+                self.may_be_harmed_by_undone_commit(spec, &name)
+            } else {
+                self.has_unconfirmed_version(spec, &name)
+            };
+            if self.current_definitions.get(&name) == Some(&digest) && !may_be_harmed_by_commit {
                 excused_resources.insert(name);
             }
         }
@@ -286,6 +289,13 @@ impl State {
             self.rollout.trial = Trial::Off;
             self.rollout.deadline_pending = false;
         }
+    }
+
+    /// A rollback to `spec` has succeeded only when such a resource works again. The undone commit is either still on
+    /// trial, or has become the last good one.
+    fn may_be_harmed_by_undone_commit(&self, spec: &Spec, resource: &ResourceId) -> bool {
+        let has_counted_in_trial = self.rollout.excused().is_some_and(|excused| !excused.contains(resource));
+        self.has(Feature::TrialsAskClients) && (has_counted_in_trial || self.is_affected_by(spec, resource))
     }
 
     /// The version may be that of an earlier commit, whose trial a new one has cut short.
@@ -514,6 +524,7 @@ impl State {
             by: actor.to_owned(),
             is_rollback: true,
         };
+        self.forget_failures_since_commit();
         self.switch_target(ctx, accepted_target, spec);
         // No further rollback is possible: the replaced target was bad, and the state has no older one.
         self.last_good = None;

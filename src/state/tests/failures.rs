@@ -353,3 +353,48 @@ fn changed_files_clear_no_failures_while_nodes_of_the_previous_release_take_part
     let own_files = FileSetId::from(&ResourceId::new("db"));
     assert_eq!(has_failure_after_file_change(Feature::ChangesClearFailures.level(), &own_files, "db"), (true, true));
 }
+
+fn fail_start(fixture: &mut StateFixture, key: &str, role: Role) {
+    fixture.add_assignment(key, role);
+    fixture.claim(key).unwrap();
+    fixture.report(key, ActionKind::Start, 1).unwrap();
+    fixture.stop(key);
+}
+
+fn nodes_with_failures(fixture: &StateFixture) -> Vec<String> {
+    let failed = fixture.state.history.iter().filter(|(_, record)| record.start_failed);
+    failed.map(|(key, _)| key.to_string()).collect()
+}
+
+#[test]
+fn a_start_under_way_keeps_no_failures_when_a_prerequisite_changes() {
+    for (feature_level, expected) in [(FEATURE_LEVEL, vec![]), (5, vec!["db@n1", "db@n2"])] {
+        let mut fixture = StateFixture::new();
+        fixture.state.feature_level = feature_level;
+        fail_start(&mut fixture, "db@n1", Role::Started);
+        fixture.try_apply(fixture.probe_command("db", "n1", MonitorResult::Stopped)).ok();
+        fixture.add_assignment("db@n2", Role::Started);
+        fixture.claim("db@n2").unwrap();
+        fixture.manifests.add_order("web", "db");
+        fixture.manifests.resource_mut("web").params.insert("typo".into(), "fixed".into());
+        fixture.push("2");
+        fixture.report("db@n2", ActionKind::Start, 1).unwrap();
+        assert_eq!(nodes_with_failures(&fixture), expected);
+    }
+}
+
+#[test]
+fn a_rollback_clears_the_failures_that_keep_an_instance_down_since_its_commit() {
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    fixture.manifests.add_resources(&["mail"]);
+    fail_start(&mut fixture, "web@n1", Role::Started);
+    fixture.push("bad");
+    fail_start(&mut fixture, "drbd:0@n1", Role::Unpromoted);
+    fixture.run("drbd:1@n2");
+    fail_start(&mut fixture, "db@n1", Role::Started);
+    fixture.try_apply(fixture.probe_command("db", "n1", MonitorResult::Stopped)).ok();
+    fixture.run("db@n2");
+    fixture.apply_ok(Command::Rollback { from: "bad".into(), by: "ann".into(), reason: String::new() });
+    assert_eq!(nodes_with_failures(&fixture), ["db@n1", "web@n1"], "db runs elsewhere, and web has failed before");
+}

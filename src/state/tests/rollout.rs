@@ -289,3 +289,24 @@ fn a_confirmed_commit_that_never_ran_is_not_the_last_good_one() {
     fixture.push("3");
     assert_eq!(fixture.state.last_good.as_ref().unwrap().revision.as_str(), "1");
 }
+
+#[test]
+fn a_rollback_is_judged_by_the_services_that_its_commit_has_broken() {
+    for is_confirmed in [false, true] {
+        let mut fixture = cluster_on_trial(ConfirmedBy::Health);
+        fixture.manifests.add_order("db", "web");
+        fixture.run("web@n1");
+        for (text, port) in [("good", "1"), ("bad", "2")] {
+            fixture.manifests.resource_mut("db").params.insert("port".into(), port.into());
+            fixture.push(text);
+            if text == "good" || is_confirmed {
+                fixture.apply_ok(fixture.confirm_command(text));
+                fixture.apply_ok(Command::TargetTookEffect { leader: fixture.leader(), revision: revision(text) });
+            }
+        }
+        fixture.stop("web@n1");
+        fixture.apply_ok(Command::Rollback { from: revision("bad"), by: "ann".into(), reason: String::new() });
+        let excused_resources = fixture.state.rollout.excused().unwrap();
+        assert_eq!(Vec::from_iter(excused_resources), [&ResourceId::from("drbd")], "confirmed: {is_confirmed}");
+    }
+}

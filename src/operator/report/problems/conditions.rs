@@ -5,8 +5,7 @@
 use super::replicas;
 use crate::report::secrets::nodes_that_cannot_decrypt;
 use crate::types::ProblemKind;
-use hafen_model::{FileStatus, NodeId, Spec};
-use hafen_state::deploy::changed_fields::with_changed_fields;
+use hafen_model::{NodeId, Spec};
 use hafen_state::{FencingLevelVerificationKey, Membership, OutOfDateFileSet, State};
 
 /// Everything that degrades the cluster although its services run: configuration files, replicas, fencing, secrets,
@@ -14,7 +13,7 @@ use hafen_state::{FencingLevelVerificationKey, Membership, OutOfDateFileSet, Sta
 pub fn degrading_problems(state: &State, now_ms: u64) -> Vec<ProblemKind> {
     let mut problems = Vec::new();
     for file_set in state.out_of_date_file_sets().iter().filter(|file_set| !file_set.is_under_way()) {
-        problems.push(config_files_problem(state, file_set));
+        problems.push(config_files_problem(file_set));
     }
     if let Some(spec) = state.spec() {
         problems.extend(replicas::settled_replica_problems(spec, state, now_ms));
@@ -27,14 +26,8 @@ pub fn degrading_problems(state: &State, now_ms: u64) -> Vec<ProblemKind> {
     problems
 }
 
-pub(super) fn config_files_problem(state: &State, file_set: &OutOfDateFileSet<'_>) -> ProblemKind {
-    let mut message = file_set.description();
-    if let (Some(FileStatus::Refused(_)), Some(resource)) = (file_set.status, file_set.file_set.resource())
-        && state.rollout.excused().is_some_and(|excused| !excused.contains(resource))
-    {
-        message = with_changed_fields(&message, &state.changed_fields(resource));
-    }
-    ProblemKind::ConfigFiles { message, suggestion: file_set.next_step() }
+pub(super) fn config_files_problem(file_set: &OutOfDateFileSet<'_>) -> ProblemKind {
+    ProblemKind::ConfigFiles { message: file_set.description(), suggestion: file_set.next_step() }
 }
 
 fn missing_recipients(spec: &Spec, state: &State) -> Option<ProblemKind> {

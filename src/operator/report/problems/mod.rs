@@ -61,7 +61,7 @@ pub(crate) fn problems_of_running_resources(spec: &Spec, state: &State, resource
     let file_sets: Vec<_> = resources.iter().flat_map(|resource| spec.files.read_by(resource)).collect();
     for files in state.out_of_date_file_sets() {
         if file_sets.contains(&files.file_set) && !files.is_under_way() {
-            kinds.push(conditions::config_files_problem(state, &files));
+            kinds.push(conditions::config_files_problem(&files));
         }
     }
     let mut problems = causes::failed_replica_problems(spec, state);
@@ -158,7 +158,7 @@ impl ProblemDetector<'_> {
         let file_sets = self.input.state.out_of_date_file_sets();
         let refused_sets =
             file_sets.iter().filter(|files| files.in_use && matches!(files.status, Some(FileStatus::Refused(_))));
-        refused_sets.map(|file_set| conditions::config_files_problem(self.input.state, file_set)).collect()
+        refused_sets.map(conditions::config_files_problem).collect()
     }
 
     fn observed_faults(&self) -> Vec<ProblemKind> {
