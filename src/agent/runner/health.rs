@@ -29,6 +29,8 @@ pub(super) struct HealthRecords {
     failing_everywhere: Mutex<BTreeSet<ResourceId>>,
     /// The resources whose check has failed between two monitors. That counts towards no failure.
     failing_between_monitors: Mutex<BTreeSet<ResourceId>>,
+    /// The instances that will be stopped as soon as they have started.
+    undone_starts: Mutex<BTreeSet<InstanceId>>,
 }
 
 #[derive(Default)]
@@ -64,6 +66,10 @@ impl HealthRecords {
 
     fn is_failing_everywhere(&self, resource: &ResourceId) -> bool {
         self.failing_everywhere.lock().unwrap_or_else(PoisonError::into_inner).contains(resource)
+    }
+
+    fn is_start_undone(&self, instance: &InstanceId) -> bool {
+        self.undone_starts.lock().unwrap_or_else(PoisonError::into_inner).contains(instance)
     }
 
     fn clear(&self, instance: &InstanceId) {
@@ -109,6 +115,11 @@ impl AgentRunner {
 
     pub fn set_checks_failing_everywhere(&self, resources: BTreeSet<ResourceId>) {
         *self.inner.health_records.failing_everywhere.lock().unwrap_or_else(PoisonError::into_inner) = resources;
+    }
+
+    /// These starts no longer wait for their health checks.
+    pub fn set_undone_starts(&self, instances: BTreeSet<InstanceId>) {
+        *self.inner.health_records.undone_starts.lock().unwrap_or_else(PoisonError::into_inner) = instances;
     }
 
     /// One warning for each instance on this node whose health check cannot be run. No warning quotes a program.
@@ -246,8 +257,10 @@ impl RunnerInner {
                 return Some(self.quote_service(&request.definition.resource, failure, began).await);
             }
             // A guest may take ten minutes to boot, and one that hangs in its boot must not resist a power-off or a
-            // drain for that long.
-            if self.must_guest_leave(&request.instance.resource) {
+            // drain for that long. Nor may a service that a commit has broken hold up its rollback.
+            if self.must_guest_leave(&request.instance.resource)
+                || self.health_records.is_start_undone(&request.instance)
+            {
                 return None;
             }
             if let Some(output) = self.output_if_service_ended(request, deadline).await {

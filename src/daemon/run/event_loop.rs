@@ -227,6 +227,9 @@ pub(crate) async fn run(
                 "slow event loop step"
             );
         }
+        if has_new_state {
+            executor.runner.set_undone_starts(node.starts_undone_by_rollback());
+        }
         if failure_detection != node.heartbeat_timing() {
             failure_detection = node.heartbeat_timing();
             inputs.heartbeats.set_timing(failure_detection.heartbeat, failure_detection.suspect_after / 2);

@@ -5,11 +5,11 @@ use crate::fencing::{fenced_boot, rebooted};
 use crate::problems::LocalProblem;
 use crate::{DeviceCheckResult, LogLag, OutageTimes, PowerQueryResults, UncommittedInstancePhase};
 use hafen_heartbeat::contacts::LocalLogProgress;
-use hafen_model::{DeviceId, FailureDetection, NodeId};
+use hafen_model::{ActionKind, DeviceId, FailureDetection, InstanceId, NodeId};
 use hafen_plan::Graph;
 use hafen_state::pair::TieObstacle;
-use hafen_state::{ClaimKey, State};
-use std::collections::BTreeMap;
+use hafen_state::{ClaimKey, Phase, State};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,26 @@ impl Node {
     /// The planned steps that are left to do, with their dependencies.
     pub fn graph(&self) -> &Graph {
         &self.cx.graph
+    }
+
+    /// The instances that began to start here before a rollback, and that it will stop. To wait for their health checks
+    /// would only delay it. A replica is left out, because it is asked for its position before a stop.
+    pub fn starts_undone_by_rollback(&self) -> BTreeSet<InstanceId> {
+        let state = &self.cx.state;
+        let (Some(spec), Some(target), Some(_)) = (state.spec(), &state.target, &state.rollout.git_tip) else {
+            return BTreeSet::new();
+        };
+        let mut instances = BTreeSet::new();
+        for (key, claim) in self.cx.local_claims() {
+            if claim.phase == Phase::Starting
+                && claim.granted_at < target.accepted_at
+                && !spec.files.tracks_replicas(&key.instance.resource)
+                && self.cx.graph.has(ActionKind::Stop, key)
+            {
+                instances.insert(key.instance.clone());
+            }
+        }
+        instances
     }
 
     /// Whether this node is without a quorum.

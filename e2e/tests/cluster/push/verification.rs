@@ -131,6 +131,27 @@ fn a_commit_that_breaks_an_unchanged_service_is_rolled_back() {
 }
 
 #[test]
+fn a_rollback_does_not_wait_for_the_start_of_a_dependant_that_its_commit_has_broken() {
+    let services = |state: &str| {
+        let web = "agent: \"ocf:heartbeat:Dummy\", nodes: [n1], health: { command: [test, -e, /run/db-one] }, \
+                   operations: { start: { timeout: 1h } }";
+        let db = format!("agent: \"ocf:heartbeat:Dummy\", nodes: [n1], params: {{ state: {state} }}");
+        let documents = [
+            document("Resource", "db", &db),
+            document("Resource", "web", web),
+            document("Order", "db-first", "first: { resource: db }, then: { resource: web }"),
+        ];
+        manifests_with("confirmation: { deadline: 10s, stable: 1s }", &documents)
+    };
+    let cluster = Cluster::with(3, &services("/run/db-one"));
+    wait_until_confirmed(&cluster);
+    cluster.push("n3", &services("/run/db-two"), "").ok();
+    wait_until_status_contains(&cluster, "restored by hafen .*, confirmed");
+    cluster.lab.node("n1").sh("test -e /run/db-one").ok();
+    assert_contains(&cluster.hafen("n3", "status").stdout, "the commit has changed the parameter `state` of db");
+}
+
+#[test]
 fn a_second_commit_does_not_hide_a_bad_move() {
     let services = |node: &str, other: &str| {
         let web = format!("agent: \"ocf:heartbeat:Dummy\", nodes: [{node}], params: {{ state: /run/web/state }}");
