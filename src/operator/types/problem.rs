@@ -171,6 +171,8 @@ pub enum ProblemKind {
         balancer: ResourceId,
         resource: ResourceId,
         last_check: String,
+        /// What a recent commit has changed.
+        changed_fields: Vec<String>,
     },
     /// A server outside the cluster fails the check of its Balancer.
     ExternalServerDown {

@@ -145,6 +145,8 @@ fn add_file_problems(state: &State, problems: &mut Problems) {
         let has_failure = state.describe_last_failure(&name).is_some();
         if file_set.is_under_way() && !has_failure {
             add_problem(problems, &name, Problem::NotYet);
+        } else if file_set.is_under_way() {
+            add_problem(problems, &name, Problem::OfCommit(file_set.description()));
         } else if has_failure && matches!(file_set.status, Some(FileStatus::Refused(_))) {
             // The reason for a rollback quotes the failure anyway.
             problems.insert(name, Problem::OfCommit(format!("its config update on {} failed", file_set.node)));

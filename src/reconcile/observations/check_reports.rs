@@ -9,7 +9,7 @@ use hafen_model::text::excerpt;
 use hafen_state::{CheckReport, Command, ExternalCheckStatus, Feature};
 use std::collections::BTreeMap;
 
-const MAX_REASON_CHARS: usize = 200;
+const MAX_REASON_CHARS: usize = 400;
 
 /// The result of one health check of an external service.
 #[derive(Debug, Clone, PartialEq, Eq)]

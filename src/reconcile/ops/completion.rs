@@ -160,7 +160,7 @@ impl InstanceOperations {
         out: &mut Output,
     ) -> bool {
         let FinishedOp { key, op, claim, .. } = finished_op;
-        let error = finished_op.output_summary();
+        let error = finished_op.output_summary(cx);
         let failing_since = self.exec_retries.record_failure(key, op.kind, claim.epoch, &error, cx.now);
         if failing_since == cx.now {
             out.log_instance(key, format!("{} could not be run, retrying: {error}", op.kind));
@@ -269,8 +269,8 @@ impl InstanceOperation {
 
 impl FinishedOp<'_> {
     /// The cause in the agent's output, short enough that the log stores all of it.
-    fn output_summary(&self) -> String {
-        excerpt::summarize(&self.outcome.output, OperationReport::max_text_chars(&self.key))
+    fn output_summary(&self, cx: &Context) -> String {
+        excerpt::summarize(&self.outcome.output, OperationReport::max_text_chars(&cx.state, &self.key))
     }
 
     fn to_op_without_quorum(&self, succeeded: bool) -> OpWithoutQuorum {
@@ -312,7 +312,7 @@ impl FinishedOp<'_> {
             epoch: self.op.epoch,
             incarnation: cx.incarnation().clone(),
             status: backward_compatible_status(cx, self.outcome.status),
-            text: self.output_summary(),
+            text: self.output_summary(cx),
         }))
     }
 
@@ -327,7 +327,7 @@ impl FinishedOp<'_> {
             reading: None,
             began: op.log_index_at_start,
             duration_ms: outcome.duration.as_millis() as u64,
-            text: self.output_summary(),
+            text: self.output_summary(cx),
         };
         if matches!(op.kind, ActionKind::Monitor | ActionKind::Probe) {
             report.reading = Some(outcome.monitor_result());

@@ -18,7 +18,14 @@ use hafen_model::compat::FailureText;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, ExecStatus, InstanceDefinition, MonitorResult, NodeId, OnFail, OpName, Role};
 
+/// Replaces [`MAX_AGENT_OUTPUT_CHARS`] for the reports of operations, with [`Feature::LongFailureTexts`].
+const MAX_FAILURE_CHARS: usize = 480;
+
 impl State {
+    fn max_failure_chars(&self) -> usize {
+        if self.has(Feature::LongFailureTexts) { MAX_FAILURE_CHARS } else { MAX_AGENT_OUTPUT_CHARS }
+    }
+
     pub(crate) fn apply_report(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) -> Result<(), Refusal> {
         let key = &report.key;
         let claim = self.check_claim_holder(key, report.epoch, &report.incarnation)?;
@@ -185,8 +192,12 @@ impl State {
         let now_ms = self.now_ms;
         let max_pause_ms = self.max_start_retry_pause_ms();
         let may_fence = self.is_started_or_adopted(key);
-        let failure_message = failure_text(report, FailureKind::NotRun);
-        ctx.emit_claim_event(EventKind::Failed, key, failure_event_text(report, FailureKind::NotRun));
+        let failure_message = failure_text(report, FailureKind::NotRun, self.max_failure_chars());
+        ctx.emit_claim_event(
+            EventKind::Failed,
+            key,
+            failure_event_text(report, FailureKind::NotRun, self.max_failure_chars()),
+        );
         let history =
             self.history.entry(key.clone()).or_insert_with(|| OperationHistory::new(report.action, report.status));
         history.record_operation(report, ctx.at_ms);
@@ -235,6 +246,7 @@ impl State {
 
     /// Records a failed operation in the claim and its history, as the `onFail` of that operation says.
     fn record_failure(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport, kind: FailureKind) {
+        let max_chars = self.max_failure_chars();
         let key = &report.key;
         let now_ms = self.now_ms;
         let max_pause_ms = self.max_start_retry_pause_ms();
@@ -243,8 +255,8 @@ impl State {
         let definition = self.definitions.get(&claim.definition);
         let on_fail =
             definition.map_or(OnFail::Restart, |definition| on_fail_policy(definition, report.action, claim.role));
-        let failure_message = failure_text(report, kind);
-        ctx.emit_claim_event(EventKind::Failed, key, failure_event_text(report, kind));
+        let failure_message = failure_text(report, kind, max_chars);
+        ctx.emit_claim_event(EventKind::Failed, key, failure_event_text(report, kind, max_chars));
 
         let history =
             self.history.entry(key.clone()).or_insert_with(|| OperationHistory::new(report.action, report.status));
@@ -302,10 +314,10 @@ impl State {
 
 impl OperationReport {
     /// How long the text of a report about this claim may be, so that the failure message holds all of it.
-    pub fn max_text_chars(key: &ClaimKey) -> usize {
+    pub fn max_text_chars(state: &State, key: &ClaimKey) -> usize {
         let outcome = format!("{}: ", describe_failure(FailureKind::NotInstalled));
         let longest_prefix = FailureText { action: ActionKind::MigrateFrom, outcome: &outcome }.format(key);
-        MAX_AGENT_OUTPUT_CHARS.saturating_sub(longest_prefix.chars().count())
+        state.max_failure_chars().saturating_sub(longest_prefix.chars().count())
     }
 }
 
@@ -369,14 +381,14 @@ fn failure_kind_of(report: &OperationReport, claim: &Claim) -> Option<FailureKin
 }
 
 /// The one-line description of a failed action, as the state stores it.
-fn failure_text(report: &OperationReport, kind: FailureKind) -> String {
+fn failure_text(report: &OperationReport, kind: FailureKind, max_chars: usize) -> String {
     let outcome = format!("{}: {}", describe_failure(kind), report.text);
     let failure_message = FailureText { action: report.action, outcome: &outcome }.format(&report.key);
-    truncate(&failure_message, MAX_AGENT_OUTPUT_CHARS)
+    truncate(&failure_message, max_chars)
 }
 
 /// The sentence of the event about a failed action. Unlike [`failure_text`], nothing parses it.
-fn failure_event_text(report: &OperationReport, kind: FailureKind) -> String {
+fn failure_event_text(report: &OperationReport, kind: FailureKind, max_chars: usize) -> String {
     let ClaimKey { instance, node } = &report.key;
     let action = match report.action {
         ActionKind::MigrateTo => format!("live migration of {instance} from {node}"),
@@ -399,7 +411,7 @@ fn failure_event_text(report: &OperationReport, kind: FailureKind) -> String {
         FailureKind::Unknown => format!("{action} ended with an unknown result"),
         FailureKind::NotRun => format!("{action} could not be run"),
     };
-    let output = truncate(report.text.trim(), MAX_AGENT_OUTPUT_CHARS);
+    let output = truncate(report.text.trim(), max_chars);
     summary + &reason_suffix(&hafen_model::compat::with_node_name(&output, &report.key.node))
 }
 

@@ -4,6 +4,7 @@
 //! (identified by its digest) and for one claim.
 
 use crate::apply::ApplyContext;
+use crate::deploy::changed_fields::with_changed_fields;
 use crate::{AssignedPlacement, Claim, ClaimKey, EventKind, Feature, OverrideScope, Phase, Refusal, State};
 use hafen_model::compat::FailureText;
 use hafen_model::{
@@ -83,6 +84,8 @@ pub struct OutOfDateFileSet<'a> {
     pub in_use: bool,
     /// What a monitor has found on the node since the commit. The node restores the files later, and has forgotten it.
     pub monitor_failure: Option<&'a str>,
+    /// For refused files: what the commit on trial has changed.
+    pub changed_fields: Vec<String>,
 }
 
 impl OutOfDateFileSet<'_> {
@@ -116,10 +119,11 @@ impl OutOfDateFileSet<'_> {
             Some(FileStatus::OnTrial) => format!("new config applied on {node}; watching {name} for failures"),
             Some(FileStatus::Waiting(dependency)) => format!("{update} is waiting for {dependency} to start"),
             Some(FileStatus::Unfit(reason)) => format!("{config} cannot be applied: {reason}"),
-            Some(FileStatus::Refused(reason)) => match self.monitor_failure {
-                Some(failure) => format!("{update} failed, so the previous files are back: {reason}: {failure}"),
-                None => format!("{update} failed, so the previous files are back: {reason}"),
-            },
+            Some(FileStatus::Refused(reason)) => {
+                let failure = self.monitor_failure.map(|failure| format!(": {failure}")).unwrap_or_default();
+                let text = format!("{update} failed, so the previous files are back: {reason}{failure}");
+                with_changed_fields(&text, &self.changed_fields)
+            }
             Some(FileStatus::Edited(path)) => format!("{config} differs from git: {path} was edited by hand"),
         }
     }
@@ -183,6 +187,7 @@ impl State {
                 status: Some(&file_report.status),
                 in_use: true,
                 monitor_failure: None,
+                changed_fields: Vec::new(),
             };
             ctx.emit_event(EventKind::Files, Some(node), None, out_of_date_set.to_string());
         }
@@ -451,7 +456,9 @@ impl State {
         let in_use = file_set.resource().is_none() || claim.is_some();
         let is_refused = matches!(status, Some(FileStatus::Refused(_)));
         let monitor_failure = if is_refused { self.monitor_failure_since_commit(file_set, node) } else { None };
-        Some(OutOfDateFileSet { file_set, node, status, in_use, monitor_failure })
+        let refused_resource = file_set.resource().filter(|_| is_refused);
+        let changed_fields = refused_resource.map(|name| self.changed_fields_on_trial(name)).unwrap_or_default();
+        Some(OutOfDateFileSet { file_set, node, status, in_use, monitor_failure, changed_fields })
     }
 
     fn monitor_failure_since_commit(&self, file_set: &FileSetId, node: &NodeId) -> Option<&str> {

@@ -6,6 +6,9 @@ use hafen_model::text::names::join_first_names;
 use hafen_model::{Dependencies, FileSetPart, FileSource, ParamValue, ResourceId, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A longer word is more likely data than the name of a setting.
+const MAX_SETTING_NAME_CHARS: usize = 32;
+
 /// `fields` is the result of [`State::changed_fields`].
 pub fn with_changed_fields(failure: &str, fields: &[String]) -> String {
     let Some(fields) = join_first_names(fields) else { return failure.to_owned() };
@@ -18,12 +21,27 @@ pub fn with_changed_fields(failure: &str, fields: &[String]) -> String {
 }
 
 impl State {
+    /// Like [`Self::changed_fields`], while the commit has yet to show that it works for this resource.
+    pub fn changed_fields_on_trial(&self, resource: &ResourceId) -> Vec<String> {
+        let is_on_trial = self.rollout.excused().is_some_and(|excused| !excused.contains(resource));
+        if is_on_trial { self.changed_fields(resource) } else { Vec::new() }
+    }
+
     /// The fields and files of a resource, and of those that it needs, that differ from the last good revision. For a
     /// resource that the commit has not changed, the resources that it has changed or removed instead.
     pub fn changed_fields(&self, resource: &ResourceId) -> Vec<String> {
         let (Some(spec), Some(last_good)) = (self.spec(), self.last_good_spec()) else { return Vec::new() };
         let mut fields = Vec::new();
-        for name in [resource].into_iter().chain(Dependencies::of(spec).prerequisites_of(resource)) {
+        let prerequisites = Dependencies::of(spec).prerequisites_of(resource);
+        if last_good.resources.contains_key(resource) {
+            let previous_prerequisites = Dependencies::of(last_good).prerequisites_of(resource);
+            for other in prerequisites.symmetric_difference(&previous_prerequisites) {
+                if spec.resources.contains_key(*other) && last_good.resources.contains_key(*other) {
+                    fields.push(format!("whether {resource} depends on {other}"));
+                }
+            }
+        }
+        for name in [resource].into_iter().chain(prerequisites) {
             if let Some(previous_name) = self.name_in_last_good(name) {
                 let previous = ResourceVersion { spec: last_good, name: previous_name };
                 fields.extend(ResourceVersion { spec, name }.fields_changed_since(previous));
@@ -45,8 +63,45 @@ struct ResourceVersion<'a> {
     name: &'a ResourceId,
 }
 
-/// The template of a file, and its other settings.
-type FileDefinition<'a> = (Option<&'a String>, FileSource);
+#[derive(PartialEq)]
+struct FileDefinition<'a> {
+    template: &'a str,
+    /// Without the path of the template, whose move changes no file.
+    settings: FileSource,
+}
+
+impl FileDefinition<'_> {
+    /// Names no values, because people who may not read the manifests see these messages.
+    fn fields_changed_since(&self, previous: &Self, path: &str) -> Vec<String> {
+        let mut fields = Vec::new();
+        for statement in statements(self.template).symmetric_difference(&statements(previous.template)) {
+            fields.extend(setting_name(statement).map(|name| format!("`{name}` in {path}")));
+        }
+        if self.settings.mode != previous.settings.mode {
+            fields.push(format!("the mode of {path}"));
+        }
+        if self.settings.owner != previous.settings.owner || self.settings.group != previous.settings.group {
+            fields.push(format!("the owner of {path}"));
+        }
+        fields.dedup();
+        fields
+    }
+}
+
+/// Splits a config file where most formats end a setting.
+fn statements(text: &str) -> BTreeSet<&str> {
+    text.split(['\n', ';', ',', '{', '}']).map(str::trim).collect()
+}
+
+/// The name in `name value`, `name=value` or `"name": value`.
+fn setting_name(statement: &str) -> Option<&str> {
+    let (name, value) = statement.split_once([' ', '\t', '=', ':'])?;
+    let name = name.trim_matches('"');
+    let is_name = name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name.len() <= MAX_SETTING_NAME_CHARS
+        && name.chars().all(|c| c.is_ascii_alphabetic() || "_-.".contains(c));
+    (is_name && !value.trim_matches('=').is_empty()).then_some(name)
+}
 
 impl<'a> ResourceVersion<'a> {
     fn fields_changed_since(self, previous: Self) -> Vec<String> {
@@ -65,8 +120,16 @@ impl<'a> ResourceVersion<'a> {
         for parameter in parameters {
             fields.push(format!("the parameter `{parameter}` of {name}"));
         }
-        for path in changed_keys(&self.files(), &previous.files()) {
-            fields.push(format!("the file {path}"));
+        let (files, previous_files) = (self.files(), previous.files());
+        for path in changed_keys(&files, &previous_files) {
+            let mut settings = match (files.get(&path), previous_files.get(&path)) {
+                (Some(file), Some(previous_file)) => file.fields_changed_since(previous_file, &path),
+                (None, _) | (_, None) => Vec::new(),
+            };
+            if settings.is_empty() {
+                settings.push(format!("the file {path}"));
+            }
+            fields.extend(settings);
         }
         if self.spec.files.health_check(name) != previous.spec.files.health_check(previous.name) {
             fields.push(format!("the health check of {name}"));
@@ -87,9 +150,9 @@ impl<'a> ResourceVersion<'a> {
     fn files(self) -> BTreeMap<String, FileDefinition<'a>> {
         let mut files = BTreeMap::new();
         for (path, source) in self.file_set_parts().flat_map(|part| &part.files) {
-            // A template that has only moved in the repository changes no file.
+            let template = self.spec.files.templates.get(&source.template).map_or("", String::as_str);
             let settings = FileSource { template: String::new(), ..source.clone() };
-            files.insert(path.clone(), (self.spec.files.templates.get(&source.template), settings));
+            files.insert(path.clone(), FileDefinition { template, settings });
         }
         files
     }
@@ -126,7 +189,11 @@ mod tests {
         let previous = ResourceVersion { spec: &previous_spec, name: &previous_name };
         for (template_path, text, version, expected) in [
             ("moved.conf", "root /srv", 1, ""),
-            ("web.conf", "root /srv/public", 1, "the file /etc/web.conf"),
+            ("web.conf", "root /srv/public", 1, "`root` in /etc/web.conf"),
+            ("web.conf", "root /srv; port=81", 1, "`port` in /etc/web.conf"),
+            ("web.conf", "root /srv\n{ \"log\": true }", 1, "`log` in /etc/web.conf"),
+            ("web.conf", "root /srv\n# a comment", 1, "the file /etc/web.conf"),
+            ("web.conf", "root /srv\nSecretKeyInBase==", 1, "the file /etc/web.conf"),
             ("web.conf", "root /srv", 2, "the parameter `version` of web"),
         ] {
             let spec = spec_with_file(&name, template_path, text, version);

@@ -61,6 +61,8 @@ impl AwaitedCommit {
                 let is_superseded = refused_commit.is_none() && status.rollout.tip.is_none();
                 let hint = if is_superseded {
                     "a later commit is deployed; `git pull` fetches it"
+                } else if refused_commit.is_none() {
+                    "push a fix, or run `hafen revert`, which adds a commit that undoes it"
                 } else {
                     "push a new commit that fixes or reverts it"
                 };

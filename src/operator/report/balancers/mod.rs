@@ -116,7 +116,13 @@ fn route_problems(
                 problems.push(ProblemKind::ExternalServerDown { balancer, server: view.node, last_check })
             }
             Some(BackendService { resource, .. }) if has_one_service => {
-                return vec![ProblemKind::AllBackendsDown { balancer, resource: resource.clone(), last_check }];
+                let changed_fields = state.changed_fields_on_trial(resource);
+                return vec![ProblemKind::AllBackendsDown {
+                    balancer,
+                    resource: resource.clone(),
+                    last_check,
+                    changed_fields,
+                }];
             }
             _ => return vec![ProblemKind::RouteDown { balancer, route: route.name.clone(), last_check }],
         }

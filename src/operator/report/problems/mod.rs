@@ -176,11 +176,10 @@ impl ProblemDetector<'_> {
             return problems;
         }
         for name in state.resources_failing_check_everywhere() {
-            let is_on_trial = state.rollout.excused().is_some_and(|excused| !excused.contains(&name));
             problems.push(ProblemKind::CheckFailsEverywhere {
                 resource: name.to_string(),
                 failure: state.check_failure(&name).map(str::to_owned),
-                changed_fields: if is_on_trial { state.changed_fields(&name) } else { Vec::new() },
+                changed_fields: state.changed_fields_on_trial(&name),
             });
         }
         problems

@@ -273,12 +273,18 @@ fn describe(kind: &ProblemKind) -> Description {
                     "read `hafen logs {resource} --node {node}`, and check that the other nodes reach port {port} there"
                 ))
         }
-        ProblemKind::AllBackendsDown { balancer, resource, last_check } => {
-            Description::new(format!("{balancer} serves no requests"))
-                .detail(format!("no instance of {resource} passes its check, which gave \"{last_check}\""))
-                .next_step(format!(
+        ProblemKind::AllBackendsDown { balancer, resource, last_check, changed_fields } => {
+            let failure = format!("no instance of {resource} passes its check, which gave \"{last_check}\"");
+            let next_step = if changed_fields.is_empty() {
+                format!(
                     "read `hafen logs {resource}`, and compare `check.path` and `backends.port` with what it serves"
-                ))
+                )
+            } else {
+                format!("read `hafen logs {resource}`. If the commit is the cause, push a fix or run `hafen rollback`")
+            };
+            Description::new(format!("{balancer} serves no requests"))
+                .detail(with_changed_fields(&failure, changed_fields))
+                .next_step(next_step)
         }
         ProblemKind::ExternalServerDown { balancer, server, last_check } => {
             Description::new(format!("the server {server} gets no requests from {balancer}"))

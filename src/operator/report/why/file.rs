@@ -63,6 +63,7 @@ fn describe_file_set_status(spec: &Spec, state: &State, id: &FileSetId, node: &N
         return format!("not updated on {node} during maintenance");
     }
     let file_set_status = OutOfDateFileSet {
+        changed_fields: Vec::new(),
         monitor_failure: None,
         file_set: id,
         node,
