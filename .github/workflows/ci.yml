@@ -35,3 +35,20 @@ jobs:
         run: |
           git config --global --add safe.directory "$PWD"
           bash .ci/run
+
+  simulator:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container: debian:12
+    steps:
+      - name: Install git and make
+        run: apt-get update -qq && apt-get install -qq -y --no-install-recommends ca-certificates git make
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Simulate clusters with fixed seeds
+        env:
+          CARGO_INCREMENTAL: "0"
+        run: |
+          git config --global --add safe.directory "$PWD"
+          make sim crossing SEEDS=3000 FROM=1 PAIRS=3000 SEED=1

@@ -4,7 +4,7 @@ use super::*;
 use crate::schedule::SEEDS_PER_CLUSTER;
 use expect_test::{expect, expect_file};
 
-/// A debug build is slow. `.ci/run` continues with an optimised one, and `make sim` searches new seeds.
+/// A debug build is slow. CI continues with an optimised one, and `make sim` searches new seeds.
 const SEED_COUNT: u64 = 60;
 
 #[test]

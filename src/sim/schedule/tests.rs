@@ -6,7 +6,7 @@ use crate::faults::Fault;
 use hafen_state::{FEATURE_LEVEL, Feature, State};
 use std::collections::BTreeSet;
 
-/// The seeds of `.ci/run`.
+/// The seeds of CI.
 const CI_SEEDS: std::ops::RangeInclusive<u64> = 1..=3_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
