@@ -389,6 +389,7 @@ fn a_rollback_clears_the_failures_that_keep_an_instance_down_since_its_commit() 
     fixture.state.feature_level = FEATURE_LEVEL;
     fixture.manifests.add_resources(&["mail"]);
     fail_start(&mut fixture, "web@n1", Role::Started);
+    fixture.tick(1_000);
     fixture.push("bad");
     fail_start(&mut fixture, "drbd:0@n1", Role::Unpromoted);
     fixture.run("drbd:1@n2");
