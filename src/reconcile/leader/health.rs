@@ -224,9 +224,12 @@ fn add_problem(problems: &mut Problems, name: &ResourceId, problem: Problem) {
 /// Whether the new version has yet to begin its start, and a rollback would bring nothing back to clients. That may last,
 /// as on a node that cannot run agents.
 fn is_untried_and_harmless(state: &State, name: &ResourceId) -> bool {
-    let is_new = state.last_good.is_some() && !state.is_in_last_good(name);
+    let previous_name = state.name_in_last_good(name);
+    let is_new = state.last_good.is_some() && previous_name.is_none();
+    // A claim keeps the old name of a renamed service.
+    let still_runs = state.has_claims(name) || previous_name.is_some_and(|name| state.has_claims(name));
     let is_trying = state.claims_of(name).any(|(_, claim)| matches!(claim.phase, Phase::Starting | Phase::Promoting));
-    (is_new || state.has_claims(name)) && !is_trying && state.describe_last_failure(name).is_none()
+    (is_new || still_runs) && !is_trying && state.describe_last_failure(name).is_none()
 }
 
 fn problem_in_condition(

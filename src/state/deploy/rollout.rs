@@ -373,7 +373,8 @@ impl State {
         self.name_in_last_good(name).is_some()
     }
 
-    pub(super) fn name_in_last_good(&self, name: &ResourceId) -> Option<&ResourceId> {
+    /// The name that the last good target has for this service.
+    pub fn name_in_last_good(&self, name: &ResourceId) -> Option<&ResourceId> {
         let (spec, last_good) = (self.spec()?, self.last_good_spec()?);
         if let Some((same_name, _)) = last_good.resources.get_key_value(name) {
             return Some(same_name);
