@@ -57,7 +57,7 @@ test: ## the quick tests and a few on real clusters, or all whose names contain 
 	@./e2e/deps.sh $(if $(ONLY),test,quick-test)
 	@./e2e/test.sh $(or $(ONLY),--quick)
 
-test-full: deps-test ## the tests that `make test` leaves out, except the long suites (20 minutes)
+test-full: deps-test ## the tests that `make test` leaves out, except the long suites (half an hour)
 	@./e2e/test.sh --rest
 
 long-test: deps-test ## the longest tests of the console, guests, network managers and the model of leases, and the largest property tests (as root, ten minutes)
