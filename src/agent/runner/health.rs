@@ -3,7 +3,8 @@
 //! A start, promotion or reload succeeds only when the check has passed. A monitor fails when the check has failed
 //! several times in a row, unless it fails on all instances. A check with an interval of its own runs between the
 //! monitors instead. Probes and stops ignore the check, so its failure never shows that a service is stopped. A check that
-//! cannot be run changes no outcome, and is reported as a warning.
+//! cannot be run changes no outcome, and is reported as a warning. A start stops waiting for the check if a rollback will
+//! stop the instance anyway, or if its guest must leave the node.
 
 use super::check_failures::RECENT_OUTPUT;
 use super::listening_ports;
