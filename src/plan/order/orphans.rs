@@ -11,8 +11,7 @@ use hafen_model::{AgentRef, Reason};
 use std::collections::BTreeMap;
 
 impl StepGraphBuilder<'_, '_> {
-    /// After a rename, makes the resource under the new name wait until it has stopped under the old name. Its probes
-    /// wait too, because they would find the old instance running.
+    /// After a rename, makes the resource under the new name wait until it has stopped under the old name.
     pub(super) fn add_renamed_resource_edges(&mut self) {
         let ctx = self.ctx;
         let claims = claims_under_old_names(ctx);

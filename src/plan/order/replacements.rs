@@ -9,7 +9,7 @@ use crate::order::soft_edges::SoftEdge;
 use crate::pacemaker::quirks::Quirk;
 use hafen_model::Reason;
 use hafen_model::spec::exclusive::ExclusiveObject;
-use hafen_state::ClaimKey;
+use hafen_state::{ClaimKey, Feature};
 use std::collections::BTreeMap;
 
 impl StepGraphBuilder<'_, '_> {
@@ -21,7 +21,9 @@ impl StepGraphBuilder<'_, '_> {
                 continue;
             };
             for resource in replacement.added.iter().filter_map(|name| ctx.resource_indexes.get(name)) {
-                self.wait_for_end_of_claim(*resource, key, &waiting_for(key));
+                let mut steps = self.starts_of(*resource);
+                steps.extend(self.probes_by_resource[*resource].iter().map(|(_, probe)| *probe));
+                self.wait_for_stop(steps, key, &waiting_for(key));
             }
         }
     }
@@ -92,10 +94,21 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Delays the starts of a resource. Its probes wait too, because they would find the other instance running.
+    /// Delays the starts of a resource, and the probe that would find the claimed instance running. The other nodes
+    /// probe at once, so that a node which cannot do that is noticed before the stop.
     pub(super) fn wait_for_end_of_claim(&mut self, resource: ResourceIdx, key: &ClaimKey, reason: &Reason) {
-        let mut waiting_steps = self.starts_of(resource);
-        waiting_steps.extend(self.probes_by_resource[resource].iter().map(|(_, probe)| *probe));
+        // Nodes of earlier releases would wait for the stop, and the stop for their probes.
+        let do_all_probes_wait = !self.ctx.state.has(Feature::EarlierProbes);
+        let mut steps = self.starts_of(resource);
+        for (_, probe) in &self.probes_by_resource[resource] {
+            if do_all_probes_wait || self.graph.step_graph[*probe].step.key.node == key.node {
+                steps.push(*probe);
+            }
+        }
+        self.wait_for_stop(steps, key, reason);
+    }
+
+    fn wait_for_stop(&mut self, waiting_steps: Vec<StepIdx>, key: &ClaimKey, reason: &Reason) {
         for waiting_step in waiting_steps {
             match self.stop_step_of(key) {
                 Some(stop) => self.add_required_edge(stop, waiting_step),

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::voters::pair_nodes_to_fence;
+use hafen_state::Feature;
 
 #[test]
 fn an_idle_cluster_changes_nothing() {
@@ -362,9 +363,11 @@ fn a_renamed_resource_waits_for_the_stop_under_its_old_name() {
     unprobed_cluster.spec.resources.remove("a");
     assert_eq!(
         unprobed_cluster.steps_text(),
-        "Probe b@n1, Probe b@n2, Start b@n1, !Stop a@n1",
-        "a probe would see the old one"
+        "Probe b@n1, !Probe b@n2, Start b@n1, Stop a@n1",
+        "the probe on n1 would see the old one, which runs until n2 has answered"
     );
+    unprobed_cluster.state.feature_level = Feature::EarlierProbes.level() - 1;
+    assert_eq!(unprobed_cluster.steps_text(), "Probe b@n1, Probe b@n2, Start b@n1, !Stop a@n1");
     cluster.probe_all().spec.resources.remove("a");
     assert_eq!(cluster.steps_text(), "Start b@n1, !Stop a@n1");
 }

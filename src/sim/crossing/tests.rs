@@ -20,6 +20,7 @@ fn a_good_commit_is_not_blamed_for_a_lost_node_or_a_dependency() {
         "five nodes; n2 cannot run agents; change the clone",
         "pair; n1 cannot run agents; change the database",
         "pair; n1 cannot run agents; rename web",
+        "five nodes; n2 cannot run agents; change a template in a maintenance; rename web",
         "five nodes; what the clone uses is away; change the clone",
     ]);
 }

@@ -456,8 +456,10 @@ impl State {
         let in_use = file_set.resource().is_none() || claim.is_some();
         let is_refused = matches!(status, Some(FileStatus::Refused(_)));
         let monitor_failure = if is_refused { self.monitor_failure_since_commit(file_set, node) } else { None };
-        let refused_resource = file_set.resource().filter(|_| is_refused);
-        let changed_fields = refused_resource.map(|name| self.changed_fields_on_trial(name)).unwrap_or_default();
+        let changed_fields = match file_set.resource() {
+            Some(name) if is_refused => self.changed_fields_on_trial(name),
+            Some(_) | None => Vec::new(),
+        };
         Some(OutOfDateFileSet { file_set, node, status, in_use, monitor_failure, changed_fields })
     }
 
