@@ -6,7 +6,7 @@ use crate::world::Sim;
 use crate::world::agents::{
     MISTYPED_PARAMETER, ServiceId, SimulatedBehavior, is_claim_for_service, resource_service_id,
 };
-use hafen_model::{LeaseTiming, NodeId, OpName, ResourceId, Spec, Strength, TargetRole};
+use hafen_model::{LeaseTiming, NodeId, OpName, Resource, ResourceId, Spec, Strength, TargetRole};
 use hafen_state::deploy::rollout::Trial;
 use hafen_state::{Claim, ClaimKey, Feature, Membership, Override, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
@@ -472,7 +472,24 @@ impl Sim {
 /// Whether the log knew of a node whether it runs this service, under any name and with any parameters.
 fn knows_service(state: &State, node: &NodeId, spec: &Spec, name: &ResourceId) -> bool {
     let id = resource_service_id(name, &spec.resources[name]);
-    deployed_name(state, &id).is_some_and(|old_name| !state.awaits_probe(old_name, node))
+    deployed_name(state, &id).is_some_and(|old_name| {
+        !state.awaits_probe(old_name, node) && !has_new_value_in_use(state, node, old_name, &spec.resources[name])
+    })
+}
+
+/// Whether a parameter has got a value that another service has on that node, which a probe could mistake for this one.
+fn has_new_value_in_use(state: &State, node: &NodeId, old_name: &ResourceId, resource: &Resource) -> bool {
+    let Some((_, previous)) = state.current_definition(old_name) else { return false };
+    for (_, claim) in state.claims_on(node).filter(|(key, _)| key.instance.resource != *old_name) {
+        let other = &state.definitions[&claim.definition].resource;
+        for (param, value) in &resource.params {
+            let is_new = previous.resource.params.get(param) != Some(value);
+            if is_new && other.agent == resource.agent && other.params.get(param) == Some(value) {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 fn is_fence_executor(state: &State, node: &NodeId) -> bool {

@@ -214,8 +214,16 @@ fn planned_interruptions(plan: PlanView) -> Interruptions {
 
 fn performed_interruptions(states: &[Arc<State>]) -> Interruptions {
     let mut interruptions = Interruptions::new();
+    let mut started_claims = BTreeSet::new();
     for pair in states.windows(2) {
         for (key, claim) in pair[0].claims.iter().filter(|(_, claim)| claim.failure.is_none()) {
+            if claim.is_running() || claim.granted_at <= states[0].index {
+                started_claims.insert(claim.epoch);
+            }
+            // The plan could not know this claim, and no client has used its service.
+            if !started_claims.contains(&claim.epoch) {
+                continue;
+            }
             // Nothing has run under such a claim.
             if claim.phase == Phase::Starting && pair[1].was_agent_not_run(key) {
                 continue;

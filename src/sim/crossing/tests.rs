@@ -31,6 +31,14 @@ fn a_bad_commit_is_not_confirmed_while_its_service_waits() {
 }
 
 #[test]
+fn the_checkers_allow_for_a_forced_commit_and_for_a_start_after_the_plan() {
+    assert_cases_pass(&[
+        "three nodes; change the clone; n3 dies with its devices; mistype web outside a change window",
+        "BMCs and watchdogs; all disks are slow; mistype web outside a change window; stop and start web",
+    ]);
+}
+
+#[test]
 fn a_change_window_prevents_no_rollback() {
     assert_cases_pass(&["five nodes; no fault; mistype web outside a change window"]);
 }
