@@ -1,6 +1,7 @@
 //! PostgreSQL with synchronous replication under hafen and under Patroni: write outages, lost rows and pgbench.
 
 use crate::patroni::{self, Patroni, Timeouts};
+use hafen_harness::databases::routine::Routine;
 use hafen_harness::databases::{ADDRESS, Database, Fault, ReplicatedDatabase, STEP_TIMEOUT, Writer};
 use std::time::Duration;
 
@@ -41,6 +42,28 @@ fn outages_of_patroni_with_defaults() {
 #[test]
 fn outages_of_patroni_with_shortest_timeouts() {
     measure_patroni(Timeouts::Shortest);
+}
+
+fn measure_routine(name: &str, database: &dyn ReplicatedDatabase, writer: &Writer<'_>) {
+    for routine in Routine::ALL {
+        let outage = routine.run(database, writer, MAX_OUTAGE);
+        let outage = outage.map_or("not ended without an operator".to_owned(), |outage| format!("{outage:.1?}"));
+        println!("{name}: {routine:?}: {outage}; {} rows lost so far", writer.lost_rows());
+    }
+}
+
+#[test]
+fn routine_of_hafen() {
+    let database = Database::generate_for_routine();
+    let writer = database.deploy();
+    measure_routine("hafen", &database, &writer);
+    assert_eq!(writer.lost_rows(), 0);
+}
+
+#[test]
+fn routine_of_patroni() {
+    let database = Patroni::start(Timeouts::Default);
+    measure_routine("Patroni", &database, &Writer::start(database.lab(), "postgresql", patroni::HOSTS));
 }
 
 fn run_pgbench(name: &str, database: &dyn ReplicatedDatabase, hosts: &str) {

@@ -1,9 +1,11 @@
 //! Debian's Patroni with `synchronous_mode`: PostgreSQL on n1 and n2, and etcd on three nodes.
 
+use hafen_harness::databases::routine::{PRELOAD_HANGING_SYNC, SETTINGS};
 use hafen_harness::databases::{CREATE_SHOP, ReplicatedDatabase, STEP_TIMEOUT};
 use hafen_harness::lab::{Lab, Link};
 use hafen_harness::units::write_file;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Patroni has no floating address, so its clients try both nodes.
@@ -36,6 +38,7 @@ fn config(name: &str, address: &str, version: &str, timeouts: Timeouts) -> Value
             "data_dir": "/var/lib/postgresql/db",
             "bin_dir": format!("/usr/lib/postgresql/{version}/bin"),
             "use_pg_rewind": true,
+            "parameters": BTreeMap::from(SETTINGS),
             "basebackup": { "checkpoint": "fast" },
             "pg_hba": ["local all all peer", "host all,replication all 0.0.0.0/0 scram-sha-256"],
             "authentication": {
@@ -49,6 +52,7 @@ fn config(name: &str, address: &str, version: &str, timeouts: Timeouts) -> Value
 impl Patroni {
     pub fn start(timeouts: Timeouts) -> Self {
         let patroni = Self(Lab::with_systemd(3));
+        patroni.0.build_library("hanging_sync");
         for node in patroni.0.nodes() {
             let (name, address) = (node.name(), node.address(Link::Eth0));
             let mut script = format!(
@@ -60,8 +64,8 @@ impl Patroni {
             if name != "n3" {
                 let version = node.sh("ls /usr/lib/postgresql | tail -1").ok();
                 write_file(node, "/etc/lab-patroni.yml", &config(name, &address, &version, timeouts).to_string());
-                script +=
-                    "cd /; install -d -o postgres /run/postgresql; runuser -u postgres patroni /etc/lab-patroni.yml";
+                script += "cd /; install -d -o postgres /run/postgresql\n";
+                script += &format!("runuser -u postgres env {PRELOAD_HANGING_SYNC} patroni /etc/lab-patroni.yml");
             }
             write_file(node, "/etc/lab-patroni.sh", &script);
             node.set_daemon_command("sh /etc/lab-patroni.sh");
@@ -106,5 +110,9 @@ impl ReplicatedDatabase for Patroni {
 
     fn switch_over(&self, from: &str, to: &str) -> bool {
         self.request(from, &format!("switchover -d '{}'", json!({ "leader": from, "candidate": to })))
+    }
+
+    fn restart_replica(&self, node: &str) {
+        self.0.wait_until(STEP_TIMEOUT, "Patroni restarts the replica", || self.request(node, "restart -d {}"));
     }
 }

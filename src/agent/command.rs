@@ -62,7 +62,12 @@ pub fn program_with_proxy(command: &[impl AsRef<str>], timeout: Duration) -> Pro
 
 /// Runs a program, and kills the processes that survive its time-out.
 pub async fn run(program: Program) -> ProgramResult {
-    let program_result = process::run(program).await;
+    run_until(program, std::future::pending()).await
+}
+
+/// Like [`run`], but the program's time is also up when `cancelled` completes.
+pub(crate) async fn run_until(program: Program, cancelled: impl Future<Output = ()>) -> ProgramResult {
+    let program_result = process::run_until(program, cancelled).await;
     for survivor in &program_result.survivors {
         survivor.kill(Signal::SIGKILL);
     }

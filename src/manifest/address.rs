@@ -18,6 +18,14 @@ use std::net::IpAddr;
 /// the service does.
 const FIELDS_COPIED_FROM_SERVICE: [&str; 4] = ["managed", "maintenance", "quorumLoss", "stateless"];
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AddressKind {
+    /// An item of `address`.
+    Service { index: usize },
+    /// The `readAddress` of a database.
+    Read,
+}
+
 /// Parses `IP` or `IP/PREFIX` into the IP address and the optional prefix length.
 pub(super) fn parse_cidr(text: &str) -> Option<(IpAddr, Option<u8>)> {
     let Some((address, prefix)) = text.split_once('/') else { return Some((text.parse().ok()?, None)) };
@@ -37,8 +45,10 @@ pub(super) fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDoc
     let mut generated_documents = Vec::new();
     for (file, resource) in document_roots_of_kind(documents, Kind::Resource) {
         let clone = clone_by_resource.get(&resource.name()).copied();
-        for (index, address) in written_addresses(resource).iter().enumerate() {
-            let new_documents = generate_address_documents(resource, clone, address, index);
+        let addresses = written_addresses(resource).iter().enumerate();
+        let addresses = addresses.map(|(index, address)| (AddressKind::Service { index }, address));
+        for (kind, address) in addresses.chain(written_read_address(resource).map(|node| (AddressKind::Read, node))) {
+            let new_documents = generate_address_documents(resource, clone, address, kind);
             generated_documents.extend(new_documents.into_iter().flatten().map(|document| (file, document)));
         }
     }
@@ -98,6 +108,14 @@ pub(super) fn written_addresses(resource: &YamlNode) -> &[YamlNode] {
     }
 }
 
+pub(super) fn written_read_address(resource: &YamlNode) -> Option<&YamlNode> {
+    resource.get_path(&["spec", "database", "readAddress"])
+}
+
+pub(super) fn read_address_name(database: &str) -> String {
+    format!("{database}-readers")
+}
+
 /// The value of an item of `address` that holds the IP address.
 pub(super) fn ip_node(address: &YamlNode) -> &YamlNode {
     address.get("ip").unwrap_or(address)
@@ -114,15 +132,18 @@ pub fn service_of_address(resource: &str) -> Option<&str> {
     (suffix.is_empty() || suffix.strip_prefix('-')?.parse::<usize>().is_ok()).then_some(service)
 }
 
-/// The Resource, the Order and the Colocation for the address with this index, if it is valid.
+/// The Resource, the Order and the Colocation for an address, if it is valid.
 fn generate_address_documents(
     resource: &YamlNode,
     clone: Option<&YamlNode>,
     address_node: &YamlNode,
-    index: usize,
+    kind: AddressKind,
 ) -> Option<[YamlDocument; 3]> {
     let (ip, prefix) = parse_cidr(ip_node(address_node).as_str()?)?;
-    let address_name = address_resource_name(resource.name()?, index);
+    let address_name = match kind {
+        AddressKind::Service { index } => address_resource_name(resource.name()?, index),
+        AddressKind::Read => read_address_name(resource.name()?),
+    };
     let service_name = clone.unwrap_or(resource).name()?;
 
     let mut address_spec = json!({ "agent": ADDRESS_AGENT, "params": { "ip": ip } });
@@ -144,7 +165,7 @@ fn generate_address_documents(
         None => json!({ "first": { "resource": address_name }, "then": { "resource": service_name } }),
     };
     let mut colocation_spec = json!({ "resource": address_name, "with": { "resource": service_name } });
-    if clone.is_some_and(|clone| clone.get_path(&["spec", "promotable"]).is_some()) {
+    if kind != AddressKind::Read && clone.is_some_and(|clone| clone.get_path(&["spec", "promotable"]).is_some()) {
         order_spec["first"]["action"] = "Promote".into();
         colocation_spec["with"]["role"] = "Promoted".into();
     }

@@ -76,7 +76,9 @@ pub use spec::node::{
 };
 pub use spec::pair::{Pair, TurnTiming};
 pub use spec::power_control::{non_power_fencing_method, parse_host_address};
-pub use spec::replication::{Database, DatabaseEngine, ReplicaLags, Replication};
+pub use spec::replication::{
+    Database, DatabaseEngine, DatabaseInspection, RepairFault, ReplicaLags, Replication, SyncMeasurement,
+};
 pub use spec::resource::{
     AgentRef, CloneSpec, FailurePolicy, Group, Influence, MAX_CLONE_INSTANCES, MultipleActive, OnFail, OpName,
     OperationSettings, Promotable, QuorumLoss, Requires, Resource, Role, TargetRole, UpdatePolicy,

@@ -82,6 +82,8 @@ pub enum Reason {
     AwaitsSyncCheck { resource: ResourceId },
     /// Clients cannot reach the instance on this node. Stored since format 5.
     LinkDown { node: NodeId },
+    /// The action waits until the next primary of this resource has applied its backlog. This is never stored.
+    AwaitsReplica { resource: ResourceId, node: NodeId, lag_bytes: u64 },
 }
 
 /// Why no further instance of a clone begins its update.
@@ -211,6 +213,9 @@ impl fmt::Display for Reason {
             Self::ClaimRefused { why } => f.write_str(why),
             Self::UpdateQueued { obstacle } => write!(f, "update queued: {obstacle}"),
             Self::AwaitsSyncCheck { resource } => write!(f, "checking that the replicas of {resource} are in sync"),
+            Self::AwaitsReplica { resource, node, lag_bytes } => {
+                write!(f, "waiting for replica {resource} on {node} to apply {} KiB", lag_bytes.div_ceil(1024))
+            }
             Self::RestartRequested => f.write_str("restart requested"),
             Self::FilesChanged => f.write_str("config files changed"),
             Self::Rejoins => f.write_str("must run `rejoin`, because another replica was promoted"),

@@ -178,7 +178,17 @@ pub enum NodeEvent {
     /// The result of [`Effect::CheckSync`]. `in_sync` is `None` if the `promoteIf` command could not be run.
     SyncChecked { resource: ResourceId, in_sync: Option<bool> },
     /// The result of [`Effect::RunSync`]. None if the command has not succeeded.
+    SyncMeasured { resource: ResourceId, measurement: Option<hafen_model::SyncMeasurement> },
+    /// [`Self::SyncMeasured`] for a command that prints no positions.
     SyncFinished { resource: ResourceId, lags: Option<hafen_model::ReplicaLags> },
+    /// The program of a built-in database has looked at its server, after this node had applied the entry `began`.
+    DatabaseInspected {
+        resource: ResourceId,
+        began: hafen_model::LogIndex,
+        inspection: hafen_model::DatabaseInspection,
+    },
+    /// What keeps the replica of a built-in database on this node from being repaired, if anything does.
+    RepairFault { resource: ResourceId, fault: Option<hafen_model::RepairFault> },
     /// The result of [`Effect::ReadPosition`]. None if the command has not succeeded.
     PositionRead { resource: ResourceId, position: Option<u64> },
     /// All databases whose file system on this node is full.

@@ -107,6 +107,10 @@ impl SyncChecks {
             if result.is_in_sync {
                 replica.in_sync_until = result.started_at + timing.interval;
             }
+            // The command still runs there, because it may also make the replica follow its primary.
+            if file_set.replication.async_nodes.contains(cx.node()) {
+                continue;
+            }
             // The log takes no positive result from a node that is not online, which would repeat it without end.
             if !cx.is_isolated() && (state.is_online(cx.node()) || !result.is_in_sync) {
                 report_result(cx, result, primary_key, primary, out);

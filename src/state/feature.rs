@@ -214,6 +214,11 @@ pub enum Feature {
     RollbacksClearFailures,
     /// The message about a failed operation has room for the output of a service beside the reason of its check.
     LongFailureTexts,
+    /// Nodes report the lags and repairs of their databases, and a switchover waits for the lag of its target. Replication
+    /// may have `asyncNodes` and a `readAddress`.
+    DatabaseReports,
+    /// A synchronous replica is promoted instead of a primary that has failed.
+    FailedPrimariesYield,
 }
 
 impl Feature {
@@ -319,6 +324,8 @@ impl Feature {
             | Self::TrialsAskClients
             | Self::RollbacksClearFailures
             | Self::LongFailureTexts
+            | Self::DatabaseReports
+            | Self::FailedPrimariesYield
             | Self::LostReplicasHoldNothingUp => 6,
         }
     }

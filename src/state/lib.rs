@@ -77,6 +77,7 @@ pub use command::{
 };
 pub use data::data_locations::changes::{DataLocationChange, Objection};
 pub use data::data_locations::{DataLocation, DataLocationSwitch, PathRecord, ServiceDataRecord};
+pub use data::database_reports::DatabaseReport;
 pub use data::disk_commands::{DiskCommand, DiskReport, MAX_DISK_ERROR_CHARS, OperatorDiskDecision};
 pub use data::disks::{DiskRecord, DiskReplicaRecord, DiskReplicaState, DiskUnusableReason, OutdatedDiskReplica};
 pub use data::file_reports::{

@@ -97,7 +97,7 @@ impl State {
                 ServiceCondition::Unusable(UnusableCause::CheckFailsEverywhere)
             } else if self.are_writes_blocked(spec, name) && self.are_replicas_catching_up(name, now_ms) {
                 ServiceCondition::Unusable(UnusableCause::ReplicasCatchingUp)
-            } else if self.are_writes_blocked(spec, name) {
+            } else if self.are_writes_blocked(spec, name) || self.write_fault(name).is_some() {
                 ServiceCondition::Unusable(UnusableCause::WritesBlocked)
             } else {
                 balancer_faults.get(name).map_or(ServiceCondition::Serving, |cause| ServiceCondition::Unusable(*cause))

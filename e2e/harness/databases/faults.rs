@@ -12,6 +12,7 @@ pub trait ReplicatedDatabase {
     fn settle(&self) -> String;
     /// Returns whether the command has succeeded.
     fn switch_over(&self, from: &str, to: &str) -> bool;
+    fn restart_replica(&self, node: &str);
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! A database from a recipe of `hafen new service`, named `app`, with a client that writes numbered rows.
 
 pub mod faults;
+pub mod routine;
 mod writer;
 
 pub use faults::{Fault, ReplicatedDatabase};
@@ -48,6 +49,16 @@ impl Database {
         if recipe == "redis" {
             database.sh("printf hush | hafen secret set app-password").ok();
         }
+        database
+    }
+
+    /// A PostgreSQL for [`routine::Routine`].
+    pub fn generate_for_routine() -> Self {
+        let database = Self::generate("postgresql", 3, "n1,n2");
+        for (name, value) in routine::SETTINGS {
+            database.add_settings(&format!("{name} = '{value}'"));
+        }
+        database.prepare_hanging_disks();
         database
     }
 
@@ -107,6 +118,34 @@ impl Database {
         });
     }
 
+    #[track_caller]
+    pub fn wait_for_event(&self, text: &str) {
+        self.lab().wait_until(STEP_TIMEOUT, text, || {
+            std::thread::sleep(Duration::from_millis(300));
+            self.event_count(text) > 0
+        });
+    }
+
+    pub fn event_count(&self, text: &str) -> usize {
+        self.sh("hafen events -n 1000").ok().matches(text).count()
+    }
+
+    /// Appends to the template of the recipe, and does not push it.
+    pub fn add_settings(&self, lines: &str) {
+        let file = if self.recipe == "postgresql" { "postgresql.conf.j2" } else { "my.cnf.j2" };
+        self.sh(&format!("cat >>app/{file} <<'END'\n{lines}\nEND")).ok();
+    }
+
+    /// Lets [`routine::hang_disk`] affect the servers that start from now on.
+    pub fn prepare_hanging_disks(&self) {
+        self.lab().build_library("hanging_sync");
+        let directory = format!("/etc/systemd/system/{}-app.service.d", self.recipe.trim_end_matches("-replicated"));
+        for node in self.lab().nodes() {
+            let settings = format!("[Service]\\nEnvironment={}\\n", routine::PRELOAD_HANGING_SYNC);
+            node.sh(&format!("mkdir -p {directory} && printf '{settings}' >{directory}/lab.conf && sync")).ok();
+        }
+    }
+
     fn settled_primary(&self) -> Option<String> {
         let status = self.cluster.status("n1")?;
         let all = |list: &Value, test: fn(&Value) -> bool| list.as_array().into_iter().flatten().all(test);
@@ -144,6 +183,10 @@ impl ReplicatedDatabase for Database {
         let output = self.sh(&format!("hafen move app-replicas --to {to}"));
         self.lab().note(&output.stdout);
         output.success()
+    }
+
+    fn restart_replica(&self, node: &str) {
+        self.sh(&format!("hafen drain {node} --reason patch && hafen undrain {node}")).ok();
     }
 }
 

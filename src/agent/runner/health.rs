@@ -4,7 +4,8 @@
 //! several times in a row, unless it fails on all instances. A check with an interval of its own runs between the
 //! monitors instead. Probes and stops ignore the check, so its failure never shows that a service is stopped. A check that
 //! cannot be run changes no outcome, and is reported as a warning. A start stops waiting for the check if a rollback will
-//! stop the instance anyway, or if its guest must leave the node.
+//! stop the instance anyway, or if its guest must leave the node. Nothing fails while the crash recovery of a database
+//! advances.
 
 use super::check_failures::RECENT_OUTPUT;
 use super::listening_ports;
@@ -16,11 +17,13 @@ use hafen_model::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
 /// After the first failure, the other instances have not said yet whether their checks fail too.
 const MIN_FAILURES_OF_CLONE: u32 = 2;
+/// After its timeout, an action looks this often whether the recovery for which it waits still advances.
+const RECOVERY_EXTENSION: Duration = Duration::from_secs(30);
 
 /// The instances whose last health check did not pass.
 #[derive(Default)]
@@ -212,7 +215,7 @@ impl RunnerInner {
         let times = if failures <= 1 { String::new() } else { format!(" {failures} times in a row") };
         let failure = format!("the health check {} failed{times}: {reason}", check.method);
         let min_failures = if request.definition.clone.is_some() { MIN_FAILURES_OF_CLONE } else { 1 };
-        if failures < check.failures.max(min_failures) {
+        if failures < check.failures.max(min_failures) || self.does_recovery_advance(&request.instance.resource).await {
             let why = self.redact_output(request, failure, Vec::new());
             tracing::warn!(resource = %request.instance, why, "unhealthy, but not restarted yet");
             return None;
@@ -224,7 +227,7 @@ impl RunnerInner {
     async fn wait_until_healthy(
         &self,
         request: &AgentRequest,
-        deadline: Instant,
+        mut deadline: Instant,
         ports_before: &BTreeSet<u16>,
     ) -> Option<String> {
         let began =
@@ -243,6 +246,11 @@ impl RunnerInner {
                     return None;
                 }
             };
+            if Instant::now() + RETRY_INTERVAL >= deadline
+                && self.does_recovery_advance(&request.instance.resource).await
+            {
+                deadline = Instant::now() + RECOVERY_EXTENSION;
+            }
             if Instant::now() + RETRY_INTERVAL >= deadline {
                 let timeout = super::timeouts::describe(request);
                 let mut failure =

@@ -62,6 +62,7 @@ use tokio::sync::{mpsc, watch};
 use zeroize::Zeroizing;
 
 pub use config::{FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, RunnerConfig};
+pub use replication::RepairOutcome;
 
 /// Runs agents on this node. It is a handle: cloned values share one runner.
 #[derive(Clone)]
@@ -477,7 +478,12 @@ impl RunnerInner {
             }
             Some(OnChange::Reload) => self.systemd.reload_or_restart(unit, ReloadMethod::Reload, request.timeout).await,
             Some(_) => self.systemd.reload_or_restart(unit, ReloadMethod::Restart, request.timeout).await,
-            None => self.systemd.run_action(request.kind, unit, request.timeout).await,
+            None => tokio::select! {
+                result = self.systemd.run_action(request.kind, unit, request.timeout) => result,
+                () = self.wait_until_server_resists_kill(&request.instance.resource), if request.kind == ActionKind::Stop => {
+                    (ExecStatus::TimedOut, "the server was killed, and cannot end while its disk hangs".to_owned())
+                }
+            },
         };
         if let Some((journal_entry, _)) = journal_entry {
             journal_entry.finish();

@@ -14,10 +14,30 @@ PATH+=:/usr/libexec
 BOOT_ID=/proc/sys/kernel/random/boot_id
 
 has_data() { [ -d "$data/mysql" ]; }
-client() { mariadb --no-defaults --socket="$socket" --user=$user --connect-timeout=4 --batch "$@"; }
+
+# The extra port has its own limit of connections, so it admits hafen when the clients have taken all others.
+TOO_MANY_CONNECTIONS='ERROR*1040*Too many connections*'
+extra_port() {
+    sed -nE 's/^\s*(loose.)?extra.port\s*=\s*([0-9]+).*/\2/p' "$etc/settings.conf" | tail -1 | grep . ||
+        echo $(((port + 20000) % 65536))
+}
+socket_client() { mariadb --no-defaults --socket="$socket" --user=$user --connect-timeout=4 --batch "$@"; }
+extra_client() { mariadb --defaults-file="$run_files.cnf" --port="$(extra_port)" --connect-timeout=4 --batch "$@"; }
+peer_client() { timeout "${TIMEOUT:-2}" mariadb --defaults-file="$etc/client.cnf" --host="$1" --batch "${@:2}"; }
+extra_peer_client() { peer_client "$1" --port="$(extra_port)" "${@:2}"; }
+client_of() { with_reserve "$TOO_MANY_CONNECTIONS" peer_client extra_peer_client "$@"; }
+
+client() {
+    # A server that hafen 0.4 has started has no extra port, but a connection for an administrator soon becomes free.
+    local reserve=delayed_socket_client
+    [ ! -e "$run_files.cnf" ] || reserve=extra_client
+    with_reserve "$TOO_MANY_CONNECTIONS" socket_client $reserve "$@"
+}
+
+delayed_socket_client() { sleep 0.3 && socket_client "$@"; }
+
 sql() { client --skip-column-names --execute "$1"; }
 is_true() { [ "$(sql "SELECT $1")" = 1 ]; }
-client_of() { timeout "${TIMEOUT:-2}" mariadb --defaults-file="$etc/client.cnf" --host="$1" --batch "${@:2}"; }
 is_primary() { [ "$(client_of "$1" -Ne 'SELECT @@read_only + 0')" = 0 ]; }
 primary_answers() { primary=$(find_peer is_primary) || ! echo "no primary accepts a login on $peers" >&2; }
 # shellcheck disable=SC2016 # for the inner shell
@@ -138,20 +158,33 @@ send_requested_copy() {
 # Starts
 
 exec_server() {
-    rm -f "$run_files.ready"
+    rm -f "$run_files".{ready,cnf}
     settings_digest >"$run_files.settings"
     finish_start &
-    exec "${server_command[@]}" --datadir="$data" --socket="$socket" --pid-file="$pid_file"
+    echo $$ >"$run_files.starting"
+    exec "${server_command[@]}" --datadir="$data" --socket="$socket" --pid-file="$pid_file" \
+        --extra-port="$(extra_port)" --extra-max-connections=20
 }
 
 finish_start() {
     trap '[ $? = 0 ] || kill $$' EXIT
     until within 1 is_true "@@pid_file = '$pid_file'" 2>/dev/null; do kill -0 $$; done
+    create_local_account
     update_account
     apply_relay_log_files || mark_as_incomplete
     if $synchronous && grep -qsv "$(<$BOOT_ID)" "$data/hafen-unsynced"; then mark_as_incomplete; fi
     rm -f "$data/hafen-unsynced"
     touch "$run_files.ready"
+    rm "$run_files.starting"
+}
+
+# The extra port is one of TCP, which needs a password. Each start makes a new one.
+create_local_account() {
+    local password
+    password=$(head -c 24 /dev/urandom | base64)aA1-
+    echo "SET sql_log_bin = 0, sql_mode = '';
+        GRANT ALL ON *.* TO hafen_local@'127.0.0.1' IDENTIFIED BY '$password' WITH GRANT OPTION" | client
+    (umask 077 && printf '[client]\nhost=127.0.0.1\nuser=hafen_local\npassword="%s"\n' "$password" >"$run_files.cnf")
 }
 
 # Each server has its own accounts for its peers, so that a change needs no working replication.
@@ -200,12 +233,22 @@ mark_as_incomplete() {
     sync "$data"
 }
 
+# A reader's lock would delay the promotion for as long as it likes. Nothing shows which session has it.
+end_blocking_sessions() {
+    has_no_waiting_commits || return 0
+    sql "SELECT CONCAT('KILL CONNECTION ', id, ';') FROM information_schema.processlist
+        WHERE user NOT IN ('system user', 'replication', 'hafen_local', '$user') AND command != 'Daemon'
+            AND EXISTS (SELECT 1 FROM information_schema.processlist
+                WHERE user = 'system user' AND state LIKE 'Waiting for%lock%')" | { client --force || true; }
+}
+
 # Ends replication. It fails if something that was received cannot be applied.
 finish_replication() {
     local received
     sql 'STOP SLAVE IO_THREAD' && received=$(replica_status | field Gtid_IO_Pos) || return
     until contains_gtids "$(sql 'SELECT @@gtid_binlog_pos')" "$received"; do
         [ "$(replica_status | field Slave_SQL_Running)" = Yes ] || return
+        if $promoted; then end_blocking_sessions; fi
         sleep 0.05
     done
     sql 'STOP SLAVE; RESET SLAVE ALL'
@@ -257,6 +300,22 @@ prepare_shutdown() {
     timeout 4 "$launcher" run end_waits || ! echo "commits may be waiting for the replica, so the server is killed" >&2
 }
 
+hasten_shutdown() { :; }
+is_shutting_down() { false; }
+
+# Health
+
+# No replica gets this, so it waits for none.
+write_locally() {
+    sql 'SET sql_log_bin = 0, lock_wait_timeout = 1;
+        CREATE TABLE IF NOT EXISTS mysql.hafen_health (id INT PRIMARY KEY, written_at DATETIME(6)) ENGINE = InnoDB;
+        REPLACE INTO mysql.hafen_health VALUES (1, NOW(6))'
+}
+
+log_files() { find "$data/" -maxdepth 1 \( -name 'ib_logfile*' -o -name 'binlog.[0-9]*' \) "$@"; }
+recovering_pids() { cat "$run_files.starting" 2>/dev/null || true; }
+record_settings() { :; }
+
 # Roles and settings
 
 load_settings() {
@@ -269,7 +328,10 @@ demote() {
             # shellcheck disable=SC2086 # This is a list of names.
             "$launcher" sync $other_nodes >/dev/null || true
         else
-            restart_server replica
+            signal_supervisor USR1
+            # Its successor has every commit, and need not wait for the recovery.
+            if $was_killed && $synchronous; then return; fi
+            wait_until is_ready
         fi
     fi
     load_settings
@@ -295,35 +357,44 @@ promote() {
 # The status of semi-synchronous replication says ON even if the replica lacks rows, so this asks the replica.
 # SHOW MASTER STATUS would block while commits wait.
 sync_replicas() {
-    local answer gtids file offset address clients connections lag='' enabled=$(($# > 0))
+    local answer gtids address clients connections lag='' position first_position='' enabled=$(($# > 0))
     local status='SELECT variable_value FROM information_schema.global_status WHERE variable_name'
     local senders="information_schema.processlist WHERE command = 'Binlog Dump' AND user = 'replication'"
     answer=$(client --skip-column-names --delimiter=// --execute "
         IF NOT @@read_only AND @@rpl_semi_sync_master_enabled != $enabled THEN
             SET GLOBAL rpl_semi_sync_master_enabled = $enabled;
         END IF//
-        SELECT ($status = 'binlog_snapshot_file'), ($status = 'binlog_snapshot_position'),
-            ($status = 'rpl_semi_sync_master_clients'), (SELECT count(*) FROM $senders),
+        SELECT ($status = 'rpl_semi_sync_master_clients'), (SELECT count(*) FROM $senders),
             (SELECT host FROM $senders ORDER BY id DESC LIMIT 1), @@gtid_binlog_pos")
-    read -r file offset clients connections address gtids <<<"$answer"
+    read -r clients connections address gtids <<<"$answer"
     # A replica that somebody else has attached would acknowledge commits too.
     [ "$clients" -ge 1 ] && [ "$clients" -le "$connections" ] || return 0
     within $((1 + enabled)) measure_lag || true
-    [ -z "$lag" ] || echo "$other_nodes $lag"
+    [ -n "$lag" ] || return 0
+    [ "$position" != "$first_position" ] || position=-
+    echo "$other_nodes $lag $position"
 }
 
-# Sets `lag`, and succeeds if that is 0. The lag within earlier files of the binary log is not counted.
+# Usage: bytes_after FILE OFFSET, in a binary log or a relay log of this node. At least 1.
+bytes_after() {
+    find "$data/" -maxdepth 1 -name "${1%.*}.[0-9]*" -printf '%f %s\n' |
+        awk -F '[. ]' -v first="${1##*.}" -v sum="-$2" '
+            $2 + 0 >= first + 0 { sum += $3 } END { printf "%.0f\n", (sum > 0 ? sum : 1) }'
+}
+
+# Sets `lag` and `position`, and succeeds if the lag is 0.
 measure_lag() {
-    local status
+    local status file offset
     lag=''
     status=$(client_of "${address%:*}" --vertical --execute 'SHOW SLAVE STATUS') &&
         are_threads_running <<<"$status" || return
+    file=$(field Master_Log_File <<<"$status")
+    offset=$(field Read_Master_Log_Pos <<<"$status")
+    position=$(awk -v file="${file##*.}" -v offset="$offset" 'BEGIN { printf "%.0f\n", file * 2 ^ 32 + offset }')
+    first_position=${first_position:-$position}
     lag=0
     ! contains_gtids "$(field Gtid_IO_Pos <<<"$status")" "$gtids" || return 0
-    lag=$offset
-    [ "$(field Master_Log_File <<<"$status")" != "$file" ] ||
-        lag=$((offset - $(field Read_Master_Log_Pos <<<"$status")))
-    lag=$((lag > 0 ? lag : 1))
+    lag=$(bytes_after "$file" "$offset")
     return 1
 }
 
@@ -339,7 +410,7 @@ has_received() { [ "$(received_transactions)" -ge "$(count_transactions "$1")" ]
 
 position() {
     has_data || fail "this node has no copy of the database"
-    wait_until is_ready
+    is_ready || fail "the server is recovering"
     [ ! -e "$data/hafen-incomplete" ] || fail "the replica could not apply its relay log"
     received_transactions
 }
@@ -360,10 +431,12 @@ in_sync() {
 NEW_SERVER_ID='SET GLOBAL server_id = IF(@@read_only, CAST(1 + RAND() * 4e9 AS UNSIGNED), @@server_id)'
 
 follow_primary() {
+    local primary_port=$port
+    peer_client "$primary" -e 'DO 1' 2>/dev/null || primary_port=$(extra_port)
     lock_role
     is_replica || return 0
     if ! has_no_waiting_commits; then
-        signal_supervisor USR1 "$SUPERVISOR"
+        restart_server replica
         return
     fi
     finish_replication || mark_as_incomplete
@@ -373,36 +446,74 @@ STOP SLAVE;
 $NEW_SERVER_ID;
 SET GLOBAL rpl_semi_sync_master_enabled = OFF, GLOBAL rpl_semi_sync_slave_enabled = ON;
 SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos;
-CHANGE MASTER TO master_host = '$primary', master_port = $port, master_user = 'replication',
+CHANGE MASTER TO master_host = '$primary', master_port = $primary_port, master_user = 'replication',
     master_password = $(quoted_password), master_use_gtid = slave_pos, master_connect_retry = 1,
     master_heartbeat_period = 1;
 START SLAVE;
 SQL
     lock_out_former_peers
     unlock_role
-    within 3 is_replicating
+    within 3 is_replicating || fail "it does not follow $primary: $(replica_status | field Last_IO_Error)"
 }
 
 # MariaDB syncs the relay log after each event, which is too slow to catch up with a busy primary. So it does that only
 # while commits wait. Until then, a marker shows after a power cut that the log may be incomplete.
+# Usage: adapt_relay_log_syncs DO_COMMITS_WAIT
 adapt_relay_log_syncs() {
-    local do_commits_wait marker=$data/hafen-unsynced
-    do_commits_wait=$(client_of "$(replica_status | field Master_Host)" -Ne 'SELECT @@rpl_semi_sync_master_enabled + 0')
-    lock_role
-    if [ "$do_commits_wait" = 1 ]; then
-        [ -e "$marker" ] || return 0
+    local marker=$data/hafen-unsynced
+    if [ "$1" = 1 ] && [ -e "$marker" ]; then
+        lock_role
         sql 'SET GLOBAL sync_relay_log = 1'
         sync -f "$data"
-        rm "$marker"
+        rm -f "$marker"
         sync "$data"
-    elif [ ! -e "$marker" ] && is_replica; then
+    elif [ "$1" = 0 ] && [ ! -e "$marker" ]; then
+        lock_role
+        is_replica || return 0
         cat $BOOT_ID >"$marker"
         sync "$marker" "$data"
         sql 'SET GLOBAL sync_relay_log = 0'
     fi
+    unlock_role
 }
 
-maintain() {
+has_applied() { contains_gtids "$(sql 'SELECT @@gtid_binlog_pos')" "$1"; }
+
+# Usage: print_own_lag GTIDS FILE OFFSET, which the primary has now. Of what is still to be received, only the part in
+# that file is counted.
+print_own_lag() {
+    local status relay_file missing_bytes=$3
+    if within 1 has_applied "$1"; then
+        echo 'lag 0'
+        return
+    fi
+    status=$(replica_status)
+    [ "$(field Master_Log_File <<<"$status")" != "$2" ] ||
+        missing_bytes=$(($3 - $(field Read_Master_Log_Pos <<<"$status")))
+    relay_file=$(field Relay_Log_File <<<"$status")
+    echo "lag $(($(bytes_after "${relay_file##*/}" "$(field Relay_Log_Pos <<<"$status")") +
+        (missing_bytes > 0 ? missing_bytes : 0)))"
+}
+
+# It also keeps a working replication safe, which is no repair, and so must not pause during a maintenance.
+inspect_server() {
+    local status host answer do_commits_wait file offset gtids
+    local global_status='SELECT variable_value FROM information_schema.global_status WHERE variable_name'
+    [ -e "$run_files.ready" ] || return 0
+    status=$(replica_status)
+    host=$(field Master_Host <<<"$status")
+    [ -n "$host" ] || return 0
+    if are_threads_running <<<"$status"; then sql "$NEW_SERVER_ID"; fi
+    answer=$(client_of "$host" -Ne "SELECT @@rpl_semi_sync_master_enabled + 0, ($global_status = 'binlog_snapshot_file'),
+        ($global_status = 'binlog_snapshot_position'), @@gtid_binlog_pos")
+    read -r do_commits_wait file offset gtids <<<"$answer"
+    [[ $offset =~ ^[0-9]+$ ]]
+    if are_threads_running <<<"$status"; then adapt_relay_log_syncs "$do_commits_wait"; fi
+    print_own_lag "$gtids" "$file" "$offset"
+}
+
+repair_server() {
+    local status cause
     [ -e "$run_files.ready" ] || return 0
     # A program of hafen 0.4 has started this server.
     [ -e "$run_files.locked-out" ] || lock_out_former_peers
@@ -410,21 +521,26 @@ maintain() {
         send_requested_copy
         return
     fi
-    if is_replicating; then
-        sql "$NEW_SERVER_ID"
+    status=$(replica_status)
+    if are_threads_running <<<"$status"; then
         if [ -e "$data/hafen-incomplete" ] && (in_sync); then rm "$data/hafen-incomplete"; fi
-        adapt_relay_log_syncs
         return
     fi
     primary_answers 2>/dev/null || return 0
     if ! is_copy_of_primary || ! has_primary_all_of "$(sql 'SELECT @@gtid_binlog_pos')"; then
         touch "$run_files.keep-data"
-    elif ! replica_status | grep -E 'Last_IO_Errno: 1236|Last_SQL_Errno: [1-9]'; then
+        cause=$HAS_DIVERGED
+    elif [ "$(field Last_IO_Errno <<<"$status")" = 1236 ]; then
+        cause=$LACKS_LOG
+    elif [[ $(field Last_SQL_Errno <<<"$status") = [1-9]* ]]; then
+        # The text of the error may quote a row.
+        cause="it cannot apply a transaction (error $(field Last_SQL_Errno <<<"$status") in its journal)"
+    else
         follow_primary
         return
     fi
-    sql 'STOP SLAVE'
-    replace_running_replica true
+    if $may_copy; then sql 'STOP SLAVE'; fi
+    replace_running_replica "$cause" true
 }
 
 rejoin() {
@@ -435,8 +551,10 @@ rejoin() {
     [ "${1-}" != --no-lost-writes ] || options=(--init-rpl-role=SLAVE --rpl-semi-sync-slave-enabled)
     if ! gtids=$(start_private_server "$data" "${options[@]}" && is_copy_of_primary &&
         { apply_relay_log_files || true; } && sql 'RESET SLAVE ALL; SELECT @@gtid_binlog_pos'); then
+        record_cause 'its data is incomplete, or from another database'
         set_data_aside
     elif ! has_primary_all_of "$gtids"; then
+        record_cause "$HAS_DIVERGED"
         if [ "${1-}" = --no-lost-writes ]; then outdate_data; else set_data_aside; fi
     fi
 }

@@ -1,5 +1,10 @@
 //! Provides the programs that control databases. They are part of the daemon, so every way to upgrade it upgrades them.
 
+mod jobs;
+mod repair_schedule;
+
+pub(crate) use jobs::follow_claims;
+
 use hafen_fs::FileMode;
 use hafen_model::DatabaseEngine;
 use std::fs::{self, Permissions};

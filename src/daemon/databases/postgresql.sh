@@ -14,6 +14,10 @@ PGOPTIONS+=' -c default_transaction_isolation=read\ committed'
 PGOPTIONS+=' -c search_path=pg_catalog'
 primary="host=${peers// /,} user=replication dbname=postgres connect_timeout=2 target_session_attrs=primary"
 primary+=" keepalives_idle=5 keepalives_interval=2 keepalives_count=5"
+# An upgrade of the packages may have replaced the libraries that a running server would load, as for JIT or PL/pgSQL.
+PGOPTIONS+=' -c jit=off'
+# The slots that this server had as a primary.
+former_slots=$data/hafen-former-slots
 
 has_data() { [ -e "$data/PG_VERSION" ]; }
 
@@ -26,13 +30,26 @@ elif [ $EUID != 0 ]; then
         tr -dc '0-9.\n' | sort -V | tail -1)"
 fi
 
-sql() { psql -XqAtw -F ' ' -v ON_ERROR_STOP=1 "$@"; }
+run_psql() { psql -XqAtw -F ' ' -v ON_ERROR_STOP=1 "$@"; }
+# This kind of login counts against max_wal_senders, so it works even if the clients have taken every connection.
+run_psql_as_sender() { run_psql -d 'dbname=postgres replication=database' "$@"; }
+sql() { with_reserve 'psql: error: connection to server*' run_psql run_psql_as_sender "$@"; }
 is_true() { [ "$(sql -c "SELECT $1")" = t ]; }
-sql_on_primary() { sql -d "$primary" -c "$1"; }
+sql_on_primary() { run_psql -d "$primary replication=database" -c "$1"; }
+
+# Usage: sleep_while ROUNDS CONDITION. Prints a script for psql, whose rounds last 20 ms each.
+sleep_while() {
+    local round
+    printf '\\set is_waiting true\n'
+    for ((round = 0; round < $1; round++)); do
+        printf '\\if :is_waiting\nSELECT count(pg_sleep(0.02)::text) > 0 AS is_waiting WHERE %s \\gset\n\\endif\n' "$2"
+    done
+}
+
 # A new node may be allowed as a client before the primary has loaded the rule that lets it replicate.
 primary_answers() {
     [ -n "$peers" ] && sql_on_primary 'SELECT 1' >/dev/null &&
-        sql -d "$primary replication=true" -c IDENTIFY_SYSTEM >/dev/null
+        run_psql -d "$primary replication=true" -c IDENTIFY_SYSTEM >/dev/null
 }
 runs_on() { pg_isready -q -t 2 -h "$1" || [ $? != 2 ]; }
 is_replica() { [ -e "$data/standby.signal" ]; }
@@ -53,7 +70,17 @@ is_ready() {
         [ "$(sed -n 2p "$PGHOST/.s.PGSQL.$port.lock")" -ef "$data" ]
 }
 
-create_data() { initdb --pgdata="$1" --data-checksums --encoding=UTF8 --auth=peer; }
+# A replica refuses to run with lower limits than its last primary had. Each has a setting, and a name in pg_controldata.
+LIMITS=(max_connections max_worker_processes max_wal_senders max_prepared_transactions:max_prepared_xacts
+    max_locks_per_transaction:max_locks_per_xact)
+
+create_data() {
+    local pair options=()
+    initdb --pgdata="$1" --data-checksums --encoding=UTF8 --auth=peer
+    # Otherwise the limits of initdb would count as those of a primary.
+    for pair in "${LIMITS[@]}"; do options+=("--${pair%:*}=$(configured "${pair%:*}")"); done
+    postgres --single -D "$1" "${options[@]}" postgres </dev/null >/dev/null
+}
 
 copy_data() {
     use_version "$(sql_on_primary "SELECT current_setting('server_version_num')::int / 10000")"
@@ -72,12 +99,10 @@ create_slot_sql() {
             WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = '$slot');"
 }
 
-# A replica refuses to run with lower limits than its last primary had.
 limits_of_primary() {
     local pair control_data
     control_data=$(pg_controldata "$data")
-    for pair in max_connections max_worker_processes max_wal_senders \
-        max_prepared_transactions:max_prepared_xacts max_locks_per_transaction:max_locks_per_xact; do
+    for pair in "${LIMITS[@]}"; do
         [[ $control_data =~ ${pair#*:}\ setting:\ *([0-9]+) ]]
         print_option_if_higher "${pair%:*}" "${BASH_REMATCH[1]}" &
     done
@@ -97,27 +122,119 @@ remove_stale_pid_file() {
 }
 
 exec_server() {
-    local limits=''
+    local options=''
     [ ! -e "$data/recovery.signal" ] || fail "$data is a restored backup; first run \`$launcher recover\`"
     remove_stale_pid_file
+    rm -f "$run_files".{settings,syncs-slots}
     if [ "$1" != primary ]; then
-        touch "$data/standby.signal"
         # On a replica, these slots would keep WAL for nobody.
         rm -rf "$data"/pg_replslot/hafen_*
-        limits=$(limits_of_primary)
+        is_replica || ls "$data/pg_replslot" >"$former_slots"
+        touch "$data/standby.signal"
+        options=$(limits_of_primary)
         rm -f "$run_files".hafen_*
         touch "$run_files.requires-token"
     fi
     # Until the first `sync`, commits wait for all replicas.
     # shellcheck disable=SC2086 # This is a list of names.
-    write_standby_names "$(standby_names $other_nodes)"
+    write_sync_settings "$(sync_settings $other_nodes)"
+    if [ "$(<"$data/PG_VERSION")" -ge 17 ] && [ "$(configured wal_level)" = logical ]; then
+        options+=' --sync_replication_slots=on --hot_standby_feedback=on'
+        touch "$run_files.syncs-slots"
+    fi
     # shellcheck disable=SC2086 # This is a list of options.
     exec env -u PGOPTIONS postgres -D "$data" -c config_file="$etc/postgresql.conf" \
-        -c primary_slot_name="$(slot_name "$node")" $limits
+        -c primary_slot_name="$(slot_name "$node")" $options
 }
+
+# Stops
+
+MAX_SHUTDOWN_STALL_SECONDS=30
 
 # A shutdown closes the connection of each commit that waits for a replica, and does not answer it.
 must_prepare_shutdown() { false; }
+
+# Usage: children_titled SERVER PATTERN
+children_titled() {
+    local pid
+    for pid in $(cat "/proc/$1/task/$1/children" 2>/dev/null || true); do
+        if grep -qsaP "^postgres: (.*: )?$2" "/proc/$pid/cmdline"; then echo "$pid"; fi
+    done
+}
+
+has_sent_all_wal() {
+    has_ended "$1" ||
+        [[ $(control_field 'Database cluster state') = 'shut down'* && -z $(children_titled "$1" walsender) ]]
+}
+
+has_no_connections() { [ -z "$(children_titled "$1" '.* (\[local\]|\S+\(\d+\))')" ]; }
+
+end_children_titled() {
+    local pid
+    for pid in $(children_titled "$@"); do kill "$pid" || true; done
+}
+
+# A shutdown waits for its checkpoint, for the archive, and for each consumer of WAL. A demotion need not wait for all
+# that, because the server writes nothing once its connections are gone. It then ends this program.
+hasten_shutdown() {
+    local is_demotion=false position=''
+    if ! $promoted && ! is_replica; then is_demotion=true; fi
+    if within 1 has_ended "$1"; then return; fi
+    end_children_titled "$1" 'walsender (?!replication )'
+    if $is_demotion && has_synchronous_replica && ! within 1 has_sent_all_wal "$1"; then
+        end_children_titled "$1" walsender
+        within 1 has_no_connections "$1" || kill -QUIT "$1" || true
+        wait_until has_no_connections "$1"
+    else
+        wait_until has_sent_all_wal "$1"
+        position=$(control_field 'Latest checkpoint location')
+        position=$(((0x${position%/*} << 32) + 0x${position#*/} + 1))
+    fi
+    if $is_demotion; then
+        echo "$position" >"$run_files.shutdown"
+        setsid "$launcher" run watch_shutdown "$1" </dev/null &>/dev/null 9<&- &
+        exit 0
+    fi
+    # The next server archives the rest.
+    within 1 has_ended "$1" || kill -QUIT "$1" || true
+}
+
+is_shutting_down() { [ -n "$(find "$run_files.shutdown" -newermt '5 seconds ago' 2>/dev/null)" ]; }
+unarchived_files() { find "$data/pg_wal/archive_status" -name '*.ready'; }
+
+# No other node archives the WAL of a demoted primary, so its shutdown continues for as long as it advances.
+watch_shutdown() {
+    local progress previous_progress='' advanced_at
+    while [ -e "$run_files.shutdown" ] && ! has_ended "$1"; do
+        touch -c "$run_files.shutdown"
+        progress="$(unarchived_files | wc -l) $(children_titled "$1" checkpointer | transferred_bytes)"
+        [ "$progress" = "$previous_progress" ] || advanced_at=$SECONDS
+        previous_progress=$progress
+        if [ $((SECONDS - advanced_at)) -ge $MAX_SHUTDOWN_STALL_SECONDS ]; then
+            kill -QUIT "$1" || true
+            break
+        fi
+        sleep 0.2
+    done
+    if rm "$run_files.shutdown" && [ -n "$(unarchived_files)" ]; then
+        record_event "was demoted before it had archived all WAL; make a new backup"
+    fi
+}
+
+# Health
+
+# The lock of a row is written to the WAL, and leaves nothing that needs a vacuum or reaches a logical consumer.
+write_locally() {
+    sql -c 'SET default_transaction_read_only = off' -c "SELECT FROM pg_am WHERE amname = 'btree' FOR KEY SHARE"
+}
+
+log_files() { find "$data/pg_wal/" -maxdepth 1 -type f "$@"; }
+
+recovering_pids() {
+    local server
+    server=$(server_pid) || return 0
+    [ -z "$(children_titled "$server" startup)" ] || children_titled "$server" '(startup|checkpointer)'
+}
 
 # Roles and settings
 
@@ -133,18 +250,24 @@ reload() {
 
 keeps_role() { if is_replica; then [ "$promoted" = false ]; else has_data && $promoted; fi; }
 
-# The limits of a previous primary, or ALTER SYSTEM, can leave a restart pending for long. A new pg_hba.conf must not
-# cause it, because an upgrade of hafen can change that file.
-needs_restart() { is_true 'bool_or(pending_restart) FROM pg_settings' && ! has_only_new_logins; }
+file_settings() {
+    sql -c "SELECT lower(name), setting FROM pg_file_settings WHERE sourcefile NOT LIKE '%/postgresql.auto.conf'"
+}
 
-has_only_new_logins() {
-    local files file started=$data/postmaster.opts
-    files=$(sql -c "SELECT DISTINCT sourcefile FROM pg_file_settings
-        WHERE name <> 'synchronous_standby_names'") || return
-    while read -r file; do
-        [[ $file = */postgresql.auto.conf || ! $file -nt $started ]] || return
-    done <<<"$files"
-    [[ ! $etc/settings.conf -nt $started && $etc/pg_hba.conf -nt $started ]]
+# Notes the settings with which the server has started.
+record_settings() {
+    local settings
+    if [ ! -e "$run_files.settings" ] && settings=$(file_settings); then echo "$settings" >"$run_files.settings"; fi
+}
+
+# The limits of a previous primary, or ALTER SYSTEM, can leave a restart pending for long. A push does not answer for it.
+needs_restart() {
+    local name
+    for name in $(sql -c 'SELECT lower(name) FROM pg_settings WHERE pending_restart'); do
+        [ -e "$run_files.settings" ] || return 0
+        [ "$(grep "^$name " "$run_files.settings")" = "$(file_settings | grep "^$name ")" ] || return 0
+    done
+    return 1
 }
 
 # pg_hba.conf has no effect on the connections that exist. A change of the role has not loaded it yet.
@@ -159,6 +282,16 @@ demote() {
     disconnect_former_peers
 }
 
+# A query that conflicts with the WAL would delay the promotion for max_standby_streaming_delay.
+END_BLOCKING_QUERIES="SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+    WHERE backend_type = 'client backend' AND xact_start IS NOT NULL AND pid <> pg_backend_pid()
+        AND EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'startup'
+            AND (wait_event_type IN ('Lock', 'BufferPin') OR wait_event LIKE 'RecoveryConflict%'))"
+
+has_left_recovery() {
+    [ "$(sql -c "$END_BLOCKING_QUERIES" -c 'SELECT NOT pg_is_in_recovery()' | tail -1)" = t ]
+}
+
 promote() {
     local is_new_primary=false
     fail_as_primary_from_now_on
@@ -167,7 +300,9 @@ promote() {
     # The slots come first, because replicas connect as soon as this is a primary.
     update_slots
     if is_replica; then
-        is_true 'pg_promote(wait_seconds => 86400)' || fail "the promotion has not finished"
+        rm -f "$former_slots"
+        sql -c 'SELECT pg_promote(wait => false)' >/dev/null
+        wait_until has_left_recovery
         touch "$run_files.promoted"
         is_new_primary=true
     fi
@@ -221,8 +356,8 @@ shows_token() {
 
 # Filters the output of `print_lags`. It asks once for each connection, so a replica that admits no login stays in.
 omit_diverged_replicas() {
-    local name lag slot connection token
-    while read -r name lag slot connection token; do
+    local name lag position slot connection token
+    while read -r name lag position slot connection token; do
         if ! grep -qsxF "$connection $token" "$run_files.$slot"; then
             if [ -n "$token" ] && ! find_peer shows_token >/dev/null </dev/null; then
                 rm -f "$run_files.$slot"
@@ -230,7 +365,7 @@ omit_diverged_replicas() {
             fi
             echo "$connection $token" >"$run_files.$slot"
         fi
-        echo "$name $lag"
+        echo "$name $lag $position"
     done
 }
 
@@ -257,8 +392,17 @@ standby_names() {
     [ $# = 0 ] || echo "ANY $# (${list%,})"
 }
 
-write_standby_names() {
-    echo "synchronous_standby_names = '$1'" >"$run_files.sync.new"
+# Usage: sync_settings NODE... A logical consumer must not get what the next primary may lack.
+sync_settings() {
+    local name slots=''
+    echo "synchronous_standby_names = '$(standby_names "$@")'"
+    [ -e "$run_files.syncs-slots" ] || return 0
+    for name in "$@"; do slots+=$(slot_name "$name"),; done
+    echo "synchronized_standby_slots = '${slots%,}'"
+}
+
+write_sync_settings() {
+    echo "$1" >"$run_files.sync.new"
     mv "$run_files.sync.new" "$run_files.sync.conf"
 }
 
@@ -273,16 +417,19 @@ has_checkpointer_reloaded() {
 
 are_in_effect() { echo "current_setting('synchronous_standby_names') = '$1'"; }
 
-load_standby_names() {
-    if ! grep -qsF "'$1'" "$run_files.sync.conf"; then
+# Usage: load_sync_settings NODE... It releases the commits that wait for another node, even if no login works.
+load_sync_settings() {
+    local settings
+    settings=$(sync_settings "$@")
+    if [ "$settings" != "$(cat "$run_files.sync.conf" 2>/dev/null)" ]; then
         grep -qs ANY "$run_files.sync.conf" || touch "$run_files.unconfirmed"
         touch "$run_files.changed"
-        write_standby_names "$1"
+        write_sync_settings "$settings"
     fi
     if [ -e "$run_files.changed" ]; then
         kill -HUP "$(server_pid)"
         rm "$run_files.changed"
-        within 2 is_true "$(are_in_effect "$1")" || true
+        within 2 is_true "$(are_in_effect "$(standby_names "$@")")" || true
     fi
 }
 
@@ -294,7 +441,7 @@ are_streaming() {
 sync_replicas() {
     local names
     names=$(standby_names "$@")
-    load_standby_names "$names"
+    load_sync_settings "$@"
     if [ $# != 0 ] && [ -e "$run_files.unconfirmed" ]; then
         is_true "$(are_in_effect "$names")" && within 2 has_checkpointer_reloaded || return 0
         rm "$run_files.unconfirmed"
@@ -304,22 +451,20 @@ sync_replicas() {
     # After a promotion the replicas are about to connect, and clients would otherwise wait for the next run.
     [[ $names != *"$UNVERIFIED"* ]] || within 1 are_streaming "$@" || true
     print_lags "$(are_in_effect "$names")" | omit_diverged_replicas
-    load_standby_names "$(standby_names "$@")"
+    load_sync_settings "$@"
 }
 
 # A replica for which commits wait has 2 s to catch up. Another one must be quicker, so that a slow one stays out.
 print_lags() {
+    local is_behind="EXISTS (SELECT FROM pg_stat_replication WHERE state = 'streaming' AND flush_lsn < :'position' AND"
+    local progress="write_lsn || ' ' || flush_lsn"
     sql <<SQL
-SELECT set_config('hafen.position', pg_current_wal_flush_lsn()::text, false) AS position \gset
-DO \$\$ BEGIN
-    FOR round IN 1..100 LOOP
-        EXIT WHEN NOT EXISTS (SELECT FROM pg_stat_replication WHERE state = 'streaming'
-            AND flush_lsn < current_setting('hafen.position')::pg_lsn
-            AND (sync_priority > 0 OR round <= 15 AND application_name = ANY (string_to_array('$other_nodes', ' '))));
-        PERFORM pg_sleep(0.02);
-    END LOOP;
-END \$\$;
+SELECT pg_current_wal_flush_lsn() AS position, coalesce(jsonb_object_agg(pid, $progress), '{}') AS earlier_progress
+    FROM pg_stat_replication \gset
+$(sleep_while 15 "$is_behind application_name = ANY (string_to_array('$other_nodes', ' ')))")
+$(sleep_while 85 "$is_behind sync_priority > 0)")
 SELECT application_name, greatest(:'position' - flush_lsn, CASE state WHEN 'streaming' THEN 0 ELSE 1 END),
+    CASE WHEN :'earlier_progress'::jsonb ->> pid::text <> $progress THEN (flush_lsn - '0/0')::text ELSE '-' END,
     slot_name, extract(epoch FROM backend_start), $TOKEN
 FROM pg_stat_replication JOIN pg_replication_slots ON pid = active_pid
 WHERE starts_with(slot_name, 'hafen_') AND flush_lsn IS NOT NULL AND $1;
@@ -336,7 +481,12 @@ end_of_wal() {
 
 position() {
     has_data || fail "this node has no copy of the database"
+    if is_shutting_down; then
+        grep . "$run_files.shutdown" || fail "the server is still shutting down"
+        return
+    fi
     is_replica || fail "this server is a primary"
+    grep -qsE '^(ready|standby) *$' "$pid_file" || fail "the server is recovering"
     wait_until end_of_wal
 }
 
@@ -366,27 +516,69 @@ is_copy_of_primary() {
 
 is_stuck_at() { [ "$(end_of_wal)" = "$1" ] && ! is_streaming; }
 
-maintain() {
+# What this replica has not applied, a second later, of what the primary has now. The WAL may end within a record.
+print_own_lag() {
+    local is_behind="pg_last_wal_replay_lsn() < :'position' AND (pg_last_wal_receive_lsn() < :'position' OR NOT EXISTS
+        (SELECT FROM pg_stat_activity WHERE backend_type = 'startup' AND wait_event = 'RecoveryWalStream'))"
+    sql <<SQL
+SELECT max(latest_end_lsn) AS position FROM pg_stat_wal_receiver WHERE status = 'streaming' \gset
+\if :{?position}
+$(sleep_while 50 "$is_behind")
+SELECT 'lag', CASE WHEN $is_behind THEN :'position' - pg_last_wal_replay_lsn() ELSE 0 END;
+\endif
+SQL
+}
+
+print_slots_without_failover() {
+    local fails_over=false
+    [ -n "$(find "$data/pg_replslot" -mindepth 1 -maxdepth 1 ! -name 'hafen_*')" ] || return 0
+    [ ! -e "$run_files.syncs-slots" ] || fails_over=failover
+    sql -c "SELECT 'slot', slot_name FROM pg_replication_slots
+        WHERE NOT (temporary OR starts_with(slot_name, 'hafen_') OR $fails_over)"
+}
+
+inspect_server() { if is_replica; then print_own_lag; else print_slots_without_failover; fi; }
+
+# They would keep WAL here, hold back vacuum on the primary, and be in the way of the slots that are synchronized.
+drop_former_slots() {
+    local name
+    [ -e "$former_slots" ] || return 0
+    while read -r name; do
+        [[ $name =~ ^[a-z0-9_]+$ ]] || continue
+        name=$(sql -c "SELECT slot_name, pg_drop_replication_slot(slot_name) FROM pg_replication_slots AS slot
+            WHERE slot_name = '$name' AND NOT active AND to_jsonb(slot) ->> 'synced' IS DISTINCT FROM 'true'")
+        [ -z "$name" ] || record_event "has dropped the slot ${name% }, which it had as the primary"
+    done <"$former_slots"
+    rm "$former_slots"
+}
+
+repair_server() {
     if [ -e "$run_files.promoted" ]; then
         # pg_rewind learns of a promotion only from a checkpoint. That would delay the first `sync`, so it comes later.
         sleep 2
         sql -c CHECKPOINT
         rm "$run_files.promoted"
     fi
-    if ! is_replica || is_streaming 2>/dev/null || ! primary_answers 2>/dev/null; then
-        sleep 2
+    if is_replica && is_streaming 2>/dev/null; then
+        drop_former_slots
+    elif is_replica && primary_answers 2>/dev/null; then
+        repair_replica
         return
     fi
-    sql_on_primary "$(create_slot_sql "$node")" >/dev/null
+    sleep 2
+}
+
+repair_replica() {
     local position
-    position=$(end_of_wal)
+    sql_on_primary "$(create_slot_sql "$node")" >/dev/null
+    position=$(end_of_wal) || return 0
     if ! is_copy_of_primary || has_diverged; then
         touch "$run_files.keep-data"
-        replace_running_replica true
+        replace_running_replica "$HAS_DIVERGED" true
     elif has_primary_removed "'0/0'::pg_lsn + $position"; then
         # A `restore_command` may still supply that WAL.
-        sleep 5
-        if is_stuck_at "$position"; then replace_running_replica is_stuck_at "$position"; fi
+        $may_copy || sleep 5
+        if is_stuck_at "$position"; then replace_running_replica "$LACKS_LOG" is_stuck_at "$position"; fi
     fi
 }
 
@@ -444,11 +636,14 @@ needs_no_rewind() {
 
 # An interrupted rewind leaves unusable files, so they get their name back only at its end.
 rewind() {
+    record_cause 'pg_rewind has failed'
     outdate_data
     pg_rewind --no-ensure-shutdown -D "$data.outdated" --source-server="$primary" || return 0
     if has_primary_removed "'$(awk '/^START WAL LOCATION/ { print $4 }' "$data.outdated/backup_label")'::pg_lsn"; then
+        record_cause "$LACKS_LOG"
         return
     fi
+    rm "$run_files-cause"
     mv -T "$data.outdated" "$data"
     sync "${data%/*}"
 }
@@ -458,10 +653,12 @@ rejoin() {
     wait_for_primary
     until has_primary_checkpointed; do sleep 0.5; done
     if ! is_copy_of_primary || [ -e "$data/backup_label" ] || ! is_consistent || ! replay_all_wal; then
+        record_cause 'its data is incomplete, or from another database'
         set_data_aside
     elif [ "${1-}" = --no-lost-writes ]; then
         needs_no_rewind || rewind
     elif ! needs_no_rewind || ! primary_has_same_log; then
+        record_cause "$HAS_DIVERGED"
         set_data_aside
     fi
 }

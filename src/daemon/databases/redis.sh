@@ -125,6 +125,15 @@ in_sync() {
     rm -f "$markers/lost-data"
 }
 
+# Prints what this replica lacks, a second later, of what the primary has now.
+inspect() {
+    local offset
+    [ "$(info master_link_status)" = up ] || return 0
+    offset=$(info_of "$(info master_host)" master_repl_offset)
+    [[ $offset =~ ^[0-9]+$ ]]
+    if within 1 has_reached "$offset"; then echo 'lag 0'; else echo "lag $((offset - $(info slave_repl_offset)))"; fi
+}
+
 # Unlike PING, INFO also works while Redis loads its data. With another file, every replica would accept writes.
 health() {
     local file
@@ -185,7 +194,7 @@ main() {
         require_user
         become_user check
         ;;
-    prepare | health | position | rejoin) become_user "$1" ;;
+    prepare | health | position | rejoin | inspect) become_user "$1" ;;
     in-sync) become_user in_sync ;;
     has-data) become_user print_has_data ;;
     apply) apply ;;

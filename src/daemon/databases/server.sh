@@ -2,12 +2,41 @@
 # Supervises an SQL server, and manages its data directory. Every start of the unit is that of a replica.
 #
 # The program of the database sets `user`, `stop_signal`, `pid_file` and `run_files` (a prefix), and defines has_data,
-# is_ready, is_replica, primary_answers, runs_on, create_data, copy_data, exec_server, maintain, must_prepare_shutdown
-# and, if that can succeed, prepare_shutdown. Root runs its prepare_check and reload_as_root.
+# is_ready, is_replica, primary_answers, runs_on, create_data, copy_data, exec_server, inspect_server, repair_server,
+# write_locally, log_files, recovering_pids, hasten_shutdown, is_shutting_down, must_prepare_shutdown and, if that can
+# succeed, prepare_shutdown. Root runs its prepare_check and reload_as_root.
+#
+# A start of the unit deletes `$run_files.*`, and keeps `$run_files-*`.
 
 MIN_FREE_MIB=32
+# A disk that is only overloaded completes some write to the log in this time.
+MAX_STALL_SECONDS=10
+# A recovery that only waits for more of the log reads less than this in that time.
+MIN_RECOVERY_MIB=4
+RECOVERY_SECONDS=20
+# The exit status with which `repair` asks hafen for a new copy.
+NEEDS_COPY=10
+HAS_DIVERGED='it has writes that the primary lacks'
+LACKS_LOG='the primary no longer has the log that it needs'
 # It says that this node has had the database, and outlasts a data volume that is lost or not mounted.
 data_marker=/var/lib/${etc##*/}.has-data
+
+# Usage: with_reserve PATTERN CLIENT RESERVE_CLIENT ARGUMENT... The second client runs if the error of the first matches.
+# That must be an error of the login, so that no statement has run and no input was read.
+with_reserve() {
+    local errors status=0
+    { errors=$("$2" "${@:4}" 2>&1 >&3) || status=$?; } 3>&1
+    # shellcheck disable=SC2053 # This is a pattern.
+    if [[ $status != 0 && $errors = $1 ]]; then
+        "$3" "${@:4}"
+        return
+    fi
+    [ -z "$errors" ] || echo "$errors" >&2
+    return $status
+}
+
+# The next `inspect` makes this an event of the cluster.
+record_event() { echo "event $1" >>"$run_files-events"; }
 
 # The server restarts inside its unit, because systemd restarts no unit while the host shuts down. All work is done by
 # new processes, so that an upgrade of hafen reaches a running service.
@@ -20,7 +49,6 @@ supervise() {
     trap 'end_server replica' USR1
     trap 'end_server primary' USR2
     trap 'end_server new-copy' ALRM
-    while sleep 1; do "$launcher" maintain || true; done &
     until [ "$mode" = stop ]; do
         "$launcher" serve "$mode" &
         server=$!
@@ -54,6 +82,7 @@ serve() {
         # The new data may need another version of the server.
         exec "$launcher" serve replica
     fi
+    rm -f "$run_files".{has-replica,write-fault}
     exec_server "$1"
 }
 
@@ -62,10 +91,12 @@ wait_for_primary() { within 30 primary_answers 2>/dev/null || primary_answers; }
 
 # New data is made in another directory, so that an interrupted attempt never counts as a database.
 get_data() {
+    lock_copies
     rm -rf "$data.incomplete"
     if [ -e "$run_files.create" ]; then
         create_data "$data.incomplete"
     elif primary_answers 2>"$run_files.error"; then
+        announce_copy "$(cat "$run_files-cause" 2>/dev/null || echo 'it has no data')"
         copy_data "$data.incomplete"
     else
         cmp -s "$run_files.error" "$run_files.logged" || echo "waiting for a primary to copy: $(<"$run_files.error")"
@@ -76,11 +107,21 @@ get_data() {
     use_new_data
 }
 
+announce_copy() { record_event "copies the database, because $1"; }
+
+# For the copy that the next start will make.
+record_cause() { echo "$1" >"$run_files-cause"; }
+
+lock_copies() {
+    exec 8>"$run_files-copy.lock"
+    flock 8
+}
+
 use_new_data() {
     mv -T "$data.incomplete" "$data"
     touch "$data.created"
     sync "$data.created" "${data%/*}"
-    rm -rf "$run_files.create" "$run_files.keep-data" "$data.outdated"
+    rm -rf "$run_files.create" "$run_files.keep-data" "$run_files-cause" "$data.outdated"
 }
 
 # For data that may hold acknowledged writes which the primary lacks. hafen never deletes it.
@@ -90,6 +131,7 @@ set_data_aside() {
     mv -T "$data" "$directory"
     sync "${data%/*}"
     echo "the previous data is kept in $directory"
+    record_event "keeps its previous data in $directory"
 }
 
 # For all other data. It is deleted when the new copy is complete.
@@ -99,21 +141,31 @@ outdate_data() {
     sync "${data%/*}"
 }
 
-# Usage: replace_running_replica TEST. The replica runs until the copy is complete, and stays unless TEST then succeeds.
+# Usage: replace_running_replica CAUSE TEST. The replica runs until the copy is complete, and stays unless TEST then
+# succeeds.
 replace_running_replica() {
-    echo "this replica cannot catch up, so it copies the database again"
-    trap 'rm -rf "$data.incomplete"; sleep 30' EXIT
+    if ! $may_copy || is_earlier_release_copying; then
+        echo "$1"
+        exit $NEEDS_COPY
+    fi
+    lock_copies
+    announce_copy "$1"
+    trap 'rm -rf "$data.incomplete"' EXIT
     rm -rf "$data.incomplete"
     copy_data "$data.incomplete"
     lock_role
-    if is_replica && "$@"; then
+    if is_replica && "${@:2}"; then
         trap - EXIT
-        signal_supervisor ALRM "$SUPERVISOR"
+        signal_supervisor ALRM
+        wait_until is_ready
     fi
     unlock_role
 }
 
-# Keeps `maintain` from changing a replica that is being promoted.
+# The supervisor of hafen 0.4 has made the repairs itself, and a run of that outlives an upgrade.
+is_earlier_release_copying() { grep -qsaP "\Q$launcher\E\x00maintain\x00" /proc/[0-9]*/cmdline; }
+
+# Keeps `repair` from changing a replica that is being promoted.
 lock_role() {
     exec 9<"$etc"
     flock 9
@@ -123,20 +175,25 @@ unlock_role() { exec 9<&-; }
 server_pid() { head -1 "$pid_file" 2>/dev/null; }
 has_ended() { [ ! -e "/proc/$1" ]; }
 
+# Returns when the server has ended. Sets `was_killed` if the next one must first recover as from a crash.
 signal_supervisor() {
-    local previous_server
+    local supervisor previous_server
+    is_supervised || fail "the server needs a restart, but $unit does not run \`$launcher supervise\`"
+    supervisor=$(main_pid)
     previous_server=$(server_pid)
+    was_killed=false
     if ! must_prepare_shutdown || prepare_shutdown; then
-        kill -s "$1" "$2"
+        kill -s "$1" "$supervisor"
+        hasten_shutdown "$previous_server"
     else
         # The supervisor must neither ask the server to shut down, nor take its end for a failure.
-        kill -STOP "$2"
+        kill -STOP "$supervisor"
         kill -KILL "$previous_server" || true
-        kill -s "$1" "$2"
-        kill -CONT "$2"
+        kill -s "$1" "$supervisor"
+        kill -CONT "$supervisor"
+        was_killed=true
     fi
     wait_until has_ended "$previous_server"
-    wait_until is_ready
 }
 
 main_pid() { systemctl show --property MainPID --value "$unit"; }
@@ -146,12 +203,16 @@ is_supervised() { grep -qzx supervise "/proc/$(main_pid)/cmdline" 2>/dev/null; }
 
 # Usage: restart_server replica|primary
 restart_server() {
-    is_supervised || fail "the server needs a restart, but $unit does not run \`$launcher supervise\`"
-    if [ "$1" = primary ]; then
-        signal_supervisor USR2 "$(main_pid)"
-    else
-        signal_supervisor USR1 "$(main_pid)"
-    fi
+    if [ "$1" = primary ]; then signal_supervisor USR2; else signal_supervisor USR1; fi
+    wait_until is_ready
+}
+
+# Whether hafen's last `sync` has named one.
+has_synchronous_replica() { [ -e "$run_files.has-replica" ]; }
+
+sync_with() {
+    if [ $# = 0 ]; then rm -f "$run_files.has-replica"; else : >"$run_files.has-replica"; fi
+    sync_replicas "$@"
 }
 
 fail_if_data_existed() {
@@ -168,6 +229,10 @@ request_empty_database() {
 }
 
 wait_for_database() {
+    if is_shutting_down; then
+        rm -f "$run_files.shutdown"
+        kill -QUIT "$(server_pid)" || true
+    fi
     has_data || request_empty_database
     wait_until is_ready
 }
@@ -191,10 +256,77 @@ change_role() {
 fail_as_primary_from_now_on() { trap '[ $? = 0 ] || exit 9' EXIT; }
 
 health() {
+    if is_shutting_down; then return; fi
     # A supervisor runs this only before a stop. It outlives an upgrade, so a new command would not reach each one.
-    if [ -n "${SUPERVISOR-}" ] && must_prepare_shutdown; then prepare_shutdown_or_kill; fi
-    has_data || return 0
-    is_ready
+    if [ -n "${SUPERVISOR-}" ]; then
+        if must_prepare_shutdown; then prepare_shutdown_or_kill; fi
+        [ ! -e "$run_files.write-fault" ] || return
+        ! has_data || is_ready
+        return
+    fi
+    if has_data; then
+        is_ready
+        record_settings
+    fi
+    local fault=''
+    if $promoted; then fault=$(find_write_fault); fi
+    if [ -z "$fault" ]; then
+        rm -f "$run_files.write-fault"
+        return
+    fi
+    echo "write-fault $fault" >"$run_files.write-fault"
+    # Without a successor, a restart would only take the database from its readers too.
+    if has_synchronous_replica; then fail "the primary cannot write: $fault"; fi
+}
+
+# Prints only what another node would cure. A lock of a backup is no such thing, nor is a refused login.
+find_write_fault() {
+    local status=0
+    if ! has_data; then
+        echo "$data is missing"
+    elif is_replica; then
+        echo "it is read-only"
+    else
+        timeout 3 "$launcher" run write_locally &>/dev/null || status=$?
+        if [ $status = 124 ] && [ -z "$(log_files -newermt "$MAX_STALL_SECONDS seconds ago")" ]; then
+            echo "its disk has completed no write for $MAX_STALL_SECONDS s"
+        fi
+    fi
+}
+
+# What the processes in the input have read and written.
+transferred_bytes() {
+    local pid
+    while read -r pid; do cat "/proc/$pid/io" 2>/dev/null || true; done |
+        awk '/^[rw]char/ { sum += $2 } END { printf "%.0f\n", sum }'
+}
+
+recovered_bytes() { recovering_pids | transferred_bytes; }
+
+has_recovered_more_than() { is_ready || [ "$(recovered_bytes)" -gt "$1" ]; }
+
+# hafen asks this before it gives up on a server that is not healthy.
+recovery_advances() {
+    if $promoted && has_synchronous_replica; then return 1; fi
+    [ -n "$(recovering_pids)" ] && ! is_ready &&
+        within $RECOVERY_SECONDS has_recovered_more_than $(($(recovered_bytes) + MIN_RECOVERY_MIB * 1024 * 1024))
+}
+
+# Prints lines of the form KEY VALUE. hafen runs this each second, even during a maintenance.
+inspect() {
+    if [ -e "$run_files-events" ]; then
+        mv "$run_files-events" "$run_files-events.read"
+        cat "$run_files-events.read"
+    fi
+    [ ! -e "$run_files.write-fault" ] || cat "$run_files.write-fault"
+    if has_data; then inspect_server; fi
+}
+
+# Usage: repair [--copy]
+repair() {
+    may_copy=false
+    [ "${1-}" != --copy ] || may_copy=true
+    if has_data; then repair_server; fi
 }
 
 # A supervisor of hafen 0.4 kills no server at once. The trap does, even if that supervisor loses its patience.
@@ -216,6 +348,7 @@ print_has_data() {
 
 copy_again() {
     ! $promoted || fail "this node was the primary when it stopped"
+    record_cause 'an operator has run copy-again'
     set_data_aside
 }
 
@@ -273,13 +406,31 @@ create_directories() {
     done
 }
 
+# The threads of the unit that have got SIGKILL, and wait for the kernel.
+killed_threads() {
+    local thread
+    while read -r thread; do
+        if [ "$(grep -scE '^State:.D|^ShdPnd:.*[13579bdf]..$' "/proc/$thread/status")" = 2 ]; then echo "$thread"; fi
+    done <"/sys/fs/cgroup$(systemctl show --property ControlGroup --value "$unit")/cgroup.threads"
+}
+
+resists_kill() {
+    local threads
+    threads=$(killed_threads)
+    [ -n "$threads" ] && sleep $MAX_STALL_SECONDS && grep -qxFf <(killed_threads) <<<"$threads"
+}
+
 main() {
     case ${1-} in
     run) become_user "${@:2}" ;;
-    supervise | serve | maintain | position) become_user "$@" ;;
-    sync) become_user sync_replicas "${@:2}" ;;
+    supervise | serve | position | inspect | repair) become_user "$@" ;;
+    # A supervisor of hafen 0.4 runs this in a loop.
+    maintain) exec sleep infinity ;;
+    sync) become_user sync_with "${@:2}" ;;
+    recovery-advances) become_user recovery_advances ;;
     in-sync) become_user in_sync ;;
     has-data) become_user print_has_data ;;
+    resists-kill) resists_kill ;;
     apply) "$@" ;;
     check)
         require_user

@@ -100,9 +100,9 @@ impl EffectExecutor {
             Effect::RunSync { resource, command, replicas, precedes_switchover, timeout } => {
                 let (runner, events) = (self.runner.clone(), self.events.clone());
                 self.spawn(async move {
-                    let lags =
+                    let measurement =
                         runner.run_sync_command(&resource, command, &replicas, precedes_switchover, timeout).await;
-                    let _ = events.send(NodeEvent::SyncFinished { resource, lags });
+                    let _ = events.send(NodeEvent::SyncMeasured { resource, measurement });
                 });
             }
             Effect::ReadPosition { resource, command, timeout } => {

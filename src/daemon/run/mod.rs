@@ -283,6 +283,7 @@ fn spawn_background_tasks(
     tasks.spawn("links", clients::links::watch_links(daemon.clone()));
     tasks.spawn("announcements", clients::addresses::announce(daemon.clone()));
     tasks.spawn("address conflicts", clients::addresses::watch_conflicts(daemon.clone()));
+    tasks.spawn("databases", crate::databases::follow_claims(daemon.clone()));
     tasks.spawn("external checks", clients::external_checks::follow_target(daemon.clone()));
     tasks.spawn("free space of databases", disk::watch_databases(daemon.clone()));
     tasks.spawn("free space", disk::watch_free_space(daemon.clone(), data_dir.to_owned()));

@@ -88,7 +88,8 @@ impl FileFieldChecker<'_, '_> {
         self.check_files_and_commands();
         let doc = self.doc;
         let name = &doc.name;
-        for ip_node in address::written_addresses(&doc.root).iter().map(address::ip_node) {
+        let addresses = address::written_addresses(&doc.root).iter().chain(address::written_read_address(&doc.root));
+        for ip_node in addresses.map(address::ip_node) {
             let text = ip_node.as_str().unwrap_or_default();
             if address::parse_cidr(text).is_none() {
                 let message = format!("`{text}` is not a valid IP address");

@@ -5,7 +5,7 @@ use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::{RawDatabase, RawReplication, RawResource};
-use hafen_model::{DatabaseEngine, ResourceId, Spec};
+use hafen_model::{DatabaseEngine, FileSet, ResourceId, Spec};
 
 /// Any one replica acknowledges a commit of MariaDB, so with two of them neither would be known to have all.
 const MAX_SYNCHRONOUS_MARIADB_NODES: usize = 2;
@@ -122,6 +122,14 @@ impl Checker<'_, '_> {
                 "add `replication.sync` or `promoteIf`",
             );
         }
+        if replication.async_nodes.is_some() && !self.raw.tracks_replicas() {
+            self.add(
+                code,
+                &["replication", "asyncNodes"],
+                "`asyncNodes` needs to know which replicas are in sync",
+                "add `replication.sync` or `promoteIf`",
+            );
+        }
         if replication.sync.is_none() && replication.min_in_sync > Some(0) {
             self.add(
                 code,
@@ -129,6 +137,18 @@ impl Checker<'_, '_> {
                 "`minInSync` needs synchronous replication",
                 "remove `minInSync`",
             );
+        }
+    }
+
+    fn check_async_nodes(&mut self, name: &ResourceId, file_set: &FileSet) {
+        let (async_nodes, path) = (&file_set.replication.async_nodes, ["replication", "asyncNodes"]);
+        for node in async_nodes.iter().filter(|node| !file_set.eligible_nodes.contains_key(*node)) {
+            let help = "add it to the `nodes` of the Clone, or remove it here";
+            self.add(Code::ContradictingFields, &path, format!("`{name}` cannot run on `{node}`"), help);
+        }
+        if !async_nodes.is_empty() && file_set.eligible_nodes.keys().all(|node| async_nodes.contains(node)) {
+            let message = format!("`{name}` has no node left for its primary");
+            self.add(Code::ContradictingFields, &path, message, "remove a node from `asyncNodes`");
         }
     }
 
@@ -146,7 +166,9 @@ impl Checker<'_, '_> {
         }
         let node_count = file_set.eligible_nodes.len();
         let replica_count = clone.max.map_or(node_count, |max| node_count.min(max as usize));
-        if file_set.replication.min_in_sync >= replica_count.max(1) {
+        self.check_async_nodes(&name, file_set);
+        let sync_count = replica_count.min(node_count.saturating_sub(file_set.replication.async_nodes.len()));
+        if file_set.replication.min_in_sync >= sync_count.max(1) {
             self.add(
                 code,
                 &["replication", "minInSync"],

@@ -48,7 +48,7 @@ impl DatabaseService {
         let Some(span) = root.get_path(&["spec", "database"]).map(|node| node.span) else { return };
         let mut set =
             |path: &[&str], key: &str, value: Json| set_default(root, &[&["spec"], path].concat(), key, &value, span);
-        let launcher = self.fill_in("/usr/local/sbin/@ID@");
+        let launcher = self.database.resolve(&self.id).launcher();
         for field in ["files", "replication", "operations", "failure"] {
             set(&[], field, json!({}));
         }

@@ -5,8 +5,9 @@ pub(crate) mod expand;
 #[cfg(test)]
 mod tests;
 
+use crate::address::read_address_name;
 use crate::schema::files::command_line;
-use crate::schema::raw::{RawDatabase, RawReplication, RawResource};
+use crate::schema::raw::{RawDatabase, RawResource};
 use hafen_model::{Database, DatabaseEngine, Replication};
 
 impl RawDatabase {
@@ -43,19 +44,21 @@ impl RawResource {
         self.files.iter().flat_map(|files| files.keys())
     }
 
+    pub(crate) fn resolve_replication(&self, name: &str) -> Replication {
+        let Some(raw) = &self.replication else { return Replication::default() };
+        let has_read_address = self.database.as_ref().is_some_and(|database| database.read_address.is_some());
+        Replication {
+            sync: raw.sync.as_deref().map(command_line),
+            position: raw.position.as_deref().map(command_line),
+            min_in_sync: raw.min_in_sync.unwrap_or(0) as usize,
+            async_nodes: raw.async_nodes.iter().flatten().map(|node| node.0.as_str().into()).collect(),
+            read_address: has_read_address.then(|| read_address_name(name).as_str().into()),
+        }
+    }
+
     pub(crate) fn resolve_database(&self, name: &str) -> Option<Database> {
         let database = self.database.as_ref()?;
         Some(database.resolve(&database.id(name, self.file_paths())))
-    }
-}
-
-impl RawReplication {
-    pub(crate) fn resolve(&self) -> Replication {
-        Replication {
-            sync: self.sync.as_deref().map(command_line),
-            position: self.position.as_deref().map(command_line),
-            min_in_sync: self.min_in_sync.unwrap_or(0) as usize,
-        }
     }
 }
 

@@ -4,7 +4,7 @@ use super::duration_or_default;
 use crate::check::eligibility::selects_node;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::schema::files::command_line;
-use crate::schema::raw::{PassesOn, RawFile, RawReplication, RawResource};
+use crate::schema::raw::{PassesOn, RawFile, RawResource};
 use crate::{SourceFile, params, templates};
 use hafen_files as files;
 use hafen_model::spec::health::EXTERNAL_AGENT;
@@ -49,7 +49,7 @@ pub fn collect_file_sets<'a>(
             on_change: raw.on_change.as_ref().map(Into::into).unwrap_or_default(),
             promote_if: raw.promote_if.as_deref().map(command_line),
             rejoin: raw.rejoin.as_deref().map(command_line),
-            replication: raw.replication.as_ref().map(RawReplication::resolve).unwrap_or_default(),
+            replication: raw.resolve_replication(&doc.name),
             database: raw.resolve_database(&doc.name),
             health: resolve_health_check(raw),
             ..collected_sets.empty_file_set_for(spec, &name)

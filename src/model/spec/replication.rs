@@ -1,8 +1,8 @@
 //! How hafen controls the replication of a promotable resource, and the databases for which it has the programs.
 
-use crate::{CommandLine, NodeId};
+use crate::{CommandLine, NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -13,6 +13,12 @@ pub struct Replication {
     pub position: Option<CommandLine>,
     /// Commits wait for at least this many replicas, even if those are lost.
     pub min_in_sync: usize,
+    /// Commits never wait for the replicas on these nodes, and only an operator promotes one.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub async_nodes: BTreeSet<NodeId>,
+    /// The floating address that prefers a replica without a lag.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_address: Option<ResourceId>,
 }
 
 impl Replication {
@@ -22,6 +28,36 @@ impl Replication {
 
 /// How many bytes each replica lacks of what was written before `sync` began to measure.
 pub type ReplicaLags = BTreeMap<NodeId, u64>;
+
+/// The output of a `sync` that has succeeded.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SyncMeasurement {
+    pub lags: ReplicaLags,
+    /// The positions of the replicas that have advanced during the run, in the same unit.
+    pub advanced_to: BTreeMap<NodeId, u64>,
+}
+
+/// What the program of a built-in database says about its server on this node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DatabaseInspection {
+    /// What a replica has not applied of what the primary had a second earlier. None: it cannot tell.
+    pub lag_bytes: Option<u64>,
+    /// The replication slots of a primary that its successor would not have.
+    pub local_slots: BTreeSet<String>,
+    /// Why a primary cannot write.
+    pub write_fault: Option<String>,
+    /// What has happened since the last inspection, each as the rest of a sentence about the replica.
+    pub events: Vec<String>,
+}
+
+/// Why hafen has not repaired a replica of a built-in database.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RepairFault {
+    /// It needs another copy soon after the last one, for this cause.
+    AwaitsCopy(String),
+    /// This may quote the server.
+    Failed(String),
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum DatabaseEngine {
@@ -50,4 +86,16 @@ pub struct Database {
     pub port: u16,
     /// The path of the file with the user's settings.
     pub settings_file: String,
+}
+
+impl Database {
+    /// The generated script that runs hafen's program for this database.
+    pub fn launcher(&self) -> String {
+        format!("/usr/local/sbin/{}", self.settings_file.trim_start_matches("/etc/").trim_end_matches("/settings.conf"))
+    }
+
+    /// Whether its program has the commands `repair` and `recovery-advances`.
+    pub fn is_sql_server(&self) -> bool {
+        self.engine != DatabaseEngine::Redis
+    }
 }

@@ -47,11 +47,13 @@ pub struct PreparedOperation {
     pub summary: String,
     /// Services that will run nowhere because of the operation, and why.
     pub stopped_service_warnings: Vec<String>,
+    /// The replication slots that a primary would leave behind.
+    pub slot_warnings: Vec<String>,
 }
 
 impl PreparedOperation {
     fn new(commands: Vec<Command>, wait_for: WaitFor, summary: String) -> Self {
-        Self { commands, wait_for, summary, stopped_service_warnings: Vec::new() }
+        Self { commands, wait_for, summary, stopped_service_warnings: Vec::new(), slot_warnings: Vec::new() }
     }
 }
 
@@ -84,6 +86,7 @@ pub fn prepare(state: &State, request: &OperateRequest, operator: &str) -> Resul
         _ => {}
     }
     prepared_operation.stopped_service_warnings = prediction.stopped_service_warnings;
+    prepared_operation.slot_warnings = replicas::slot_warnings(state, &prepared_operation.commands);
     Ok(prepared_operation)
 }
 

@@ -134,3 +134,24 @@ fn describe_write_loss(state: &State, resource: &ResourceId, node: &NodeId) -> S
         None => format!("{node} is not known to have been in sync, so any write to {resource} may be lost"),
     }
 }
+
+/// Names the replication slots of each primary that these commands would move away from them.
+pub(super) fn slot_warnings(state: &State, commands: &[Command]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for resource in state.primaries.keys() {
+        let Some((primary, _)) = state.healthy_primary(resource) else { continue };
+        let Some(report) = state.database_report(resource, &primary.node) else { continue };
+        if report.local_slots.is_empty() {
+            continue;
+        }
+        let Ok(next_state) = state.after_commands(commands) else { continue };
+        let mut new_overrides = next_state.overrides.iter().filter(|(id, _)| !state.overrides.contains_key(id));
+        if new_overrides.any(|(_, entry)| next_state.is_switchover_request(entry, primary)) {
+            let slots = Vec::from_iter(report.local_slots.iter().map(String::as_str)).join(", ");
+            warnings.push(format!(
+                "the next primary of {resource} lacks these replication slots, so their consumers must start again: {slots}"
+            ));
+        }
+    }
+    warnings
+}

@@ -39,6 +39,7 @@ pub fn classify_blocking_reason(reason: &Reason) -> HeldUp {
         | Reason::SameAs { .. }
         | Reason::UpdateQueued { .. }
         | Reason::AwaitsSyncCheck { .. }
+        | Reason::AwaitsReplica { .. }
         | Reason::LinkDown { .. }
         | Reason::RestartRequested
         | Reason::NoTicket { .. }

@@ -209,6 +209,17 @@ pub enum ProblemKind {
         resource: ResourceId,
         node: NodeId,
     },
+    /// The primary of a built-in database cannot write.
+    PrimaryCannotWrite {
+        resource: ResourceId,
+        node: NodeId,
+        reason: String,
+    },
+    ReplicaNotRepaired {
+        resource: ResourceId,
+        node: NodeId,
+        fault: hafen_model::RepairFault,
+    },
     DatabaseDiskFull {
         resource: ResourceId,
         node: NodeId,

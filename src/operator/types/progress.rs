@@ -19,6 +19,33 @@ pub enum Progress {
 impl WaitFor {
     /// How far the cluster is from this condition. `status` must be at least as new as the log entry of the operation.
     pub fn progress(&self, status: &StatusView) -> Progress {
+        match (self.progress_without_lags(status), self.describe_awaited_lag(status)) {
+            (Progress::Missing(text), Some(lag)) => Progress::Missing(format!("{text}; {lag}")),
+            (progress, _) => progress,
+        }
+    }
+
+    /// The lag for which the move of a primary may be waiting.
+    fn describe_awaited_lag(&self, status: &StatusView) -> Option<String> {
+        for view in &status.replication {
+            let is_moved = |instances: &[String]| instances.iter().any(|name| resource_of(name) == view.resource);
+            for replica in view.replicas.iter().filter(|replica| replica.in_sync) {
+                let is_awaited = match self {
+                    Self::PromotedOn { instances, node } => is_moved(instances) && replica.node == *node,
+                    Self::GoneFrom { instances, node } => is_moved(instances) && view.primary.as_ref() == Some(node),
+                    Self::NodeEmpty { node } => view.primary.as_ref() == Some(node),
+                    _ => false,
+                };
+                if is_awaited && let Some(bytes @ 1..) = replica.lag_bytes {
+                    let size = bytes.div_ceil(1024);
+                    return Some(format!("replica {} on {} has {size} KiB to apply", view.resource, replica.node));
+                }
+            }
+        }
+        None
+    }
+
+    fn progress_without_lags(&self, status: &StatusView) -> Progress {
         let rows = status.resources.iter();
         match self {
             Self::Nothing => Progress::Reached,

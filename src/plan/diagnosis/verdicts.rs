@@ -200,7 +200,10 @@ pub fn instances_in_progress(verdicts: &BTreeMap<InstanceId, InstanceVerdict>) -
     let mut dependants: BTreeMap<&InstanceId, Vec<&InstanceId>> = BTreeMap::new();
     for (instance, verdict) in verdicts {
         match verdict {
-            InstanceVerdict::Act | InstanceVerdict::Wait(Reason::AwaitsSyncCheck { .. }) => unvisited.push(instance),
+            InstanceVerdict::Act
+            | InstanceVerdict::Wait(Reason::AwaitsSyncCheck { .. } | Reason::AwaitsReplica { .. }) => {
+                unvisited.push(instance)
+            }
             InstanceVerdict::Wait(Reason::After { instance: dependency, .. }) => {
                 dependants.entry(dependency).or_default().push(instance);
             }

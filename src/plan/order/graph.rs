@@ -138,6 +138,7 @@ impl StepVertex {
                     | Reason::Fencing { .. }
                     | Reason::NodeLost { .. }
                     | Reason::AwaitsSyncCheck { .. }
+                    | Reason::AwaitsReplica { .. }
             ),
             Some(InstanceVerdict::Keep | InstanceVerdict::Act) => true,
         }

@@ -100,8 +100,14 @@ impl StepGraphBuilder<'_, '_> {
             if (awaits_probes && is_postponed) || switchover.is_some_and(|switchover| switchover.is_approved) {
                 continue;
             }
+            let reason = match ctx.state.awaited_successor(name) {
+                Some((node, Some(lag_bytes))) => {
+                    Reason::AwaitsReplica { resource: name.clone(), node: node.clone(), lag_bytes }
+                }
+                Some((_, None)) | None => Reason::AwaitsSyncCheck { resource: name.clone() },
+            };
             for step in self.steps_of_switchover(resource, node) {
-                self.block_step(step, InstanceVerdict::Wait(Reason::AwaitsSyncCheck { resource: name.clone() }));
+                self.block_step(step, InstanceVerdict::Wait(reason.clone()));
             }
         }
     }

@@ -1,6 +1,7 @@
-//! The address of a clone goes to an instance that works now, and waits for no other.
+//! The address of a clone goes to an instance that works now, and waits for no other. The `readAddress` of a database
+//! goes to a replica that keeps up, or else to the primary.
 
-use crate::index::{NodeScores, PlacementUnitIdx, ResourceIdx};
+use crate::index::{NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{PlacementUnit, PlanContext};
 use crate::place::placer::Placer;
@@ -32,6 +33,27 @@ fn is_any_role(role: Option<Role>) -> bool {
     matches!(role, None | Some(Role::Started))
 }
 
+/// Those of `nodes` on which the instance of `service` can serve the clients of `address`.
+fn working_nodes(ctx: &PlanContext<'_>, address: ResourceIdx, service: ResourceIdx, nodes: &[NodeIdx]) -> Vec<NodeIdx> {
+    let service = &ctx.resources[service];
+    let mut running_nodes = nodes.to_vec();
+    running_nodes.retain(|node| service.claim_on(*node).is_some_and(|live_claim| live_claim.claim.is_running()));
+    let read_address = service.file_set.and_then(|file_set| file_set.replication.read_address.as_ref());
+    if read_address != Some(ctx.resources[address].id) {
+        return running_nodes;
+    }
+    let mut replica_nodes = running_nodes.clone();
+    replica_nodes.retain(|node| ctx.state.is_replica_keeping_up(service.id, ctx.nodes[*node].id));
+    if !replica_nodes.is_empty() {
+        return replica_nodes;
+    }
+    let primary = ctx.state.serving_primary(service.id).and_then(|(key, _)| ctx.node_indexes.get(&key.node));
+    match primary {
+        Some(node) if running_nodes.contains(node) => vec![*node],
+        Some(_) | None => running_nodes,
+    }
+}
+
 impl Placer<'_, '_> {
     /// Bans the address of a clone from the nodes whose instance does not work, if that leaves it a node.
     pub(super) fn prefer_working_instances(&mut self, unit: PlacementUnitIdx, scores: NodeScores) -> NodeScores {
@@ -46,10 +68,10 @@ impl Placer<'_, '_> {
             if !is_address_of_clone(ctx, address, service) {
                 continue;
             }
-            for node in self.allowed_nodes(&scores) {
-                if !ctx.resources[service].claim_on(node).is_some_and(|live_claim| live_claim.claim.is_running()) {
-                    deltas[node] = Score::NEVER;
-                }
+            let allowed_nodes = Vec::from_iter(self.allowed_nodes(&scores));
+            let working_nodes = working_nodes(ctx, address, service, &allowed_nodes);
+            for node in allowed_nodes.into_iter().filter(|node| !working_nodes.contains(node)) {
+                deltas[node] = Score::NEVER;
             }
         }
         let scores_with_bans = add_scores(&scores, &deltas);

@@ -8,7 +8,7 @@
 //! negative sum is never promoted, so without any score no replica is. The others are ranked by this sum plus the score
 //! of their node; then replicas that are promoted already come first, then lower numbers.
 //! A replica whose start waits for a lost node that cannot be fenced ranks last.
-//! The result of `position` outranks all scores.
+//! A synchronous primary that has failed ranks below its replicas. The result of `position` outranks all scores.
 
 use crate::index::{CloneIdx, NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::bundles::location_selects_bundle_replica;
@@ -29,9 +29,11 @@ use std::cmp::Reverse;
 struct PromotionCandidate {
     is_being_promoted: Reverse<bool>,
     is_start_blocked: bool,
+    is_failed_primary: bool,
     lag: u64,
     score: Reverse<Score>,
     is_promoted_now: Reverse<bool>,
+    keeps_up: Reverse<bool>,
     replica_number: u32,
     /// The index of the replica in the clone's list of placed instances.
     position: usize,
@@ -59,6 +61,8 @@ impl<'a> Placer<'_, 'a> {
             candidates.push(PromotionCandidate {
                 is_being_promoted: Reverse(is_being_promoted(self.ctx, clone, node)),
                 is_start_blocked: is_start_blocked(self.ctx, clone, instance.number, node),
+                is_failed_primary: is_failed_primary(self.ctx, clone, node),
+                keeps_up: Reverse(keeps_up(self.ctx, clone, node)),
                 lag: position_lag(self.ctx, clone, node),
                 score: Reverse(score),
                 is_promoted_now: Reverse(is_currently_promoted(self.ctx, clone, instance)),
@@ -340,6 +344,33 @@ fn is_being_promoted(ctx: &PlanContext<'_>, clone: CloneIdx, node: NodeIdx) -> b
         let name = ctx.resources[*member].id;
         ctx.spec.files.hafen_chooses_primary(name) && ctx.state.node_being_promoted(name) == Some(ctx.nodes[node].id)
     })
+}
+
+/// Its recovery may take minutes, or fail again. A synchronous replica has every acknowledged write, and runs already.
+fn is_failed_primary(ctx: &PlanContext<'_>, clone: CloneIdx, node: NodeIdx) -> bool {
+    if !ctx.state.has(Feature::FailedPrimariesYield) {
+        return false;
+    }
+    for &member in &ctx.clones[clone].members {
+        let resource = &ctx.resources[member];
+        let Some(record) = ctx.state.primaries.get(resource.id) else { continue };
+        let has_failed = resource.history.iter().any(|(failed_node, history)| {
+            *failed_node == node && history.fail_count > 0 && ctx.is_failure_unexpired(member, history)
+        });
+        if has_failed
+            && record.sync.is_some()
+            && record.node.as_ref() == Some(ctx.nodes[node].id)
+            && ctx.state.serving_primary(resource.id).is_none()
+        {
+            return true;
+        }
+    }
+    false
+}
+
+fn keeps_up(ctx: &PlanContext<'_>, clone: CloneIdx, node: NodeIdx) -> bool {
+    let mut members = ctx.clones[clone].members.iter();
+    members.any(|member| ctx.state.is_replica_keeping_up(ctx.resources[*member].id, ctx.nodes[node].id))
 }
 
 fn position_lag(ctx: &PlanContext<'_>, clone: CloneIdx, node: NodeIdx) -> u64 {

@@ -4,7 +4,7 @@ use super::Node;
 use crate::ops::OpResultToForward;
 use crate::proposals::ProposalTag;
 use crate::{ContactSnapshot, Effect, NodeEvent, OpId, OutageTimes, ProposalId};
-use hafen_model::AgentOutcome;
+use hafen_model::{AgentOutcome, SyncMeasurement};
 use hafen_plan::{self as plan, Graph};
 use hafen_state::port::{Applied, ProposeError};
 use hafen_state::{Refusal, State};
@@ -72,7 +72,19 @@ impl Node {
             NodeEvent::FileSetsFound(file_set_ids) => self.file_sets.add_file_sets(&file_set_ids),
             NodeEvent::FileJobFinished(result) => self.file_sets.on_job_finished(result, now),
             NodeEvent::SyncChecked { resource, in_sync } => self.sync_checks.on_check_finished(&resource, in_sync, now),
-            NodeEvent::SyncFinished { resource, lags } => self.sync_commands.on_finished(&resource, lags, now),
+            NodeEvent::SyncMeasured { resource, measurement } => {
+                self.sync_commands.on_finished(&resource, measurement, now)
+            }
+            NodeEvent::SyncFinished { resource, lags } => {
+                let measurement = lags.map(|lags| SyncMeasurement { lags, ..SyncMeasurement::default() });
+                self.sync_commands.on_finished(&resource, measurement, now)
+            }
+            NodeEvent::DatabaseInspected { resource, began, inspection } => {
+                self.observations.check_reporter.databases.on_inspected(&self.cx, resource, began, inspection)
+            }
+            NodeEvent::RepairFault { resource, fault } => {
+                self.observations.check_reporter.databases.set_repair_fault(&self.cx, resource, fault)
+            }
             NodeEvent::PositionRead { resource, position } => {
                 self.position_commands.on_finished(&resource, position, now)
             }

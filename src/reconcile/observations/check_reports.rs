@@ -1,5 +1,6 @@
 //! Counts the failed checks of external services, and reports them and the conflicts of addresses to the log.
 
+use super::databases::DatabaseReporter;
 use crate::context::Context;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
@@ -24,6 +25,7 @@ pub(crate) struct CheckReporter {
     external: BTreeMap<ResourceId, ExternalCheck>,
     address_conflicts: AddressConflicts,
     failures: BTreeMap<ResourceId, String>,
+    pub databases: DatabaseReporter,
 }
 
 #[derive(Debug, Clone)]
@@ -65,6 +67,7 @@ impl CheckReporter {
             external: committed.external.clone(),
             address_conflicts: self.address_conflicts.clone(),
             failures: self.failures.clone(),
+            databases: self.databases.next_reports(cx, &committed.databases),
         };
         self.external.retain(|resource, _| spec.external_check_on(resource, cx.node()).is_some());
         report.external.retain(|resource, _| spec.external_check_on(resource, cx.node()).is_some());

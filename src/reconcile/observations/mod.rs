@@ -2,6 +2,7 @@
 //! nor a flapping link causes a series of moves.
 
 pub(crate) mod check_reports;
+mod databases;
 mod single_failures;
 pub(crate) mod symptoms;
 mod turns;

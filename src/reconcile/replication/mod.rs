@@ -1,6 +1,7 @@
 //! Runs the commands `sync` and `position` of replicated resources, and reports their results. Also reports
 //! the replicas that have missed writes while the log could not notice.
 
+mod commit_waits;
 pub(crate) mod outlived_replicas;
 pub(crate) mod positions;
 pub(crate) mod sync;

@@ -3,14 +3,17 @@
 //! Invariant: commits wait for a replica from before it is proposed until after the log has removed it. So a primary
 //! that cannot reach the log blocks when it loses a replica. This also runs during a maintenance, because a lost replica
 //! would otherwise block all writes.
+//!
+//! Only adding a replica needs proof. One that is in sync may stay without it, because commits still wait for it.
 
 use super::command_timeout;
+use super::commit_waits::CommitWaits;
 use crate::Effect;
 use crate::context::Context;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{FileSet, LogIndex, NodeId, ReplicaLags, ResourceId};
+use hafen_model::{FileSet, LogIndex, NodeId, ResourceId, SyncMeasurement};
 use hafen_state::{Command, PrimaryRecord, SyncReport};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,8 +32,9 @@ pub(crate) struct SyncCommands {
 #[derive(Debug, Clone, Default)]
 struct LocalPrimary {
     last_run: Option<Run>,
-    /// The replicas without lag in the last result. Commits may not wait for them yet.
+    /// The replicas without lag in the last result, and those that stay in sync. Commits may not wait for them yet.
     caught_up: BTreeSet<NodeId>,
+    commit_waits: CommitWaits,
     unanswered: Option<UnansweredReports>,
     next_lag_report_at: Duration,
     failing_since: Option<Duration>,
@@ -42,7 +46,13 @@ struct Run {
     began: LogIndex,
     finished_at: Option<Duration>,
     /// It is used at most once, and before the next run, which may stop waiting for a replica.
-    result: Option<ReplicaLags>,
+    result: Option<RunResult>,
+}
+
+#[derive(Debug, Clone)]
+enum RunResult {
+    Measured(SyncMeasurement),
+    Failed,
 }
 
 /// The command runs again at once when one of these changes.
@@ -63,12 +73,12 @@ struct UnansweredReports {
 }
 
 impl SyncCommands {
-    pub fn on_finished(&mut self, resource: &ResourceId, result: Option<ReplicaLags>, now: Duration) {
+    pub fn on_finished(&mut self, resource: &ResourceId, result: Option<SyncMeasurement>, now: Duration) {
         let Some(primary) = self.primaries.get_mut(resource) else { return };
         let Some(run) = &mut primary.last_run else { return };
         primary.failing_since = if result.is_some() { None } else { primary.failing_since.or(Some(now)) };
         run.finished_at = Some(now);
-        run.result = result;
+        run.result = Some(result.map_or(RunResult::Failed, RunResult::Measured));
     }
 
     pub fn next_due(&self, now: Duration) -> Option<Duration> {
@@ -108,7 +118,7 @@ impl SyncCommands {
             };
             let primary = self.primaries.entry(resource.clone()).or_default();
             primary.unanswered.take_if(|reports| reports.last_began < valid_from);
-            if let Some(report) = primary.take_report(cx, resource, file_set, &inputs)
+            if let Some(report) = primary.take_report(cx, resource, record, file_set, &inputs)
                 && (inputs.switchover_requested_at.is_some()
                     || primary.is_worth_proposing(cx, &report, record, file_set))
             {
@@ -125,16 +135,30 @@ impl LocalPrimary {
         &mut self,
         cx: &Context,
         resource: &ResourceId,
+        record: &PrimaryRecord,
         file_set: &FileSet,
         inputs: &RunInputs,
     ) -> Option<SyncReport> {
         let run = self.last_run.as_mut()?;
-        let mut lags = run.result.take()?;
+        let result = run.result.take()?;
         if run.began < inputs.valid_from {
             return None;
         }
+        let responsive_replicas = record.responsive_replicas();
+        self.caught_up = &responsive_replicas & &inputs.candidates;
+        let mut lags = match result {
+            RunResult::Measured(measurement) => {
+                let advancing_replicas = self.commit_waits.replicas_worth_waiting_for(&measurement, cx.now);
+                self.caught_up.retain(|node| advancing_replicas.contains(node));
+                let has_no_lag = |node: &&NodeId| measurement.lags.get(*node) == Some(&0);
+                self.caught_up.extend(inputs.candidates.iter().filter(has_no_lag).cloned());
+                measurement.lags
+            }
+            // Only the removal of a replica that has stopped or is lost is worth a report.
+            RunResult::Failed if self.caught_up == responsive_replicas => return None,
+            RunResult::Failed => BTreeMap::new(),
+        };
         lags.retain(|node, _| file_set.eligible_nodes.contains_key(node));
-        self.caught_up = inputs.candidates.iter().filter(|node| lags.get(*node) == Some(&0)).cloned().collect();
         let mut caught_up = self.caught_up.clone();
         if !planted(Planted::InSyncBeforeCommitsWait) {
             caught_up.retain(|node| run.inputs.awaited_replicas.contains(node));
@@ -194,6 +218,7 @@ impl LocalPrimary {
         for node in candidates.iter().chain(file_set.eligible_nodes.keys()) {
             if replicas.len() < file_set.replication.min_in_sync
                 && node != cx.node()
+                && !file_set.replication.async_nodes.contains(node)
                 && !planted(Planted::MinInSyncIgnored)
             {
                 replicas.insert(node.clone());

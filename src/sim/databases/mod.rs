@@ -8,13 +8,20 @@ mod tests;
 use crate::check::Invariant;
 use crate::world::agents::{ServiceId, instance_service_id};
 use crate::world::{Sim, SimEvent};
-use hafen_model::{ActionKind, AgentRequest, FileSet, NodeId, ReplicaLags, Replication, ResourceId};
+use hafen_model::{ActionKind, AgentRequest, FileSet, NodeId, Replication, ResourceId, SyncMeasurement};
 use hafen_reconcile::NodeEvent;
 use hafen_state::Feature;
 use std::collections::{BTreeMap, BTreeSet};
 
+const RUNS_PER_UNUSUAL_SYNC: u64 = 16;
+
 pub fn synchronous(min_in_sync: usize) -> Replication {
-    Replication { sync: Some(vec!["sync".into()]), position: Some(vec!["position".into()]), min_in_sync }
+    Replication {
+        sync: Some(vec!["sync".into()]),
+        position: Some(vec!["position".into()]),
+        min_in_sync,
+        ..Replication::default()
+    }
 }
 
 /// The numbers of the writes that a replica has, in their order.
@@ -107,7 +114,7 @@ impl Sim {
         replicas: &BTreeSet<NodeId>,
         precedes_switchover: bool,
     ) {
-        let mut lags = None;
+        let mut measurement = None;
         let mut delay_ms = self.rng.range(10, 400);
         if self.database_primary() == Some(host) {
             let awaited_hosts = Vec::from_iter(replicas.iter().map(|node| self.host_index(node)));
@@ -115,6 +122,7 @@ impl Sim {
             if awaited_hosts.iter().any(|host| !receivers.contains(host)) && self.rng.one_in(2) {
                 delay_ms += 2_000;
             }
+            measurement = self.measure_replicas(&receivers, delay_ms);
             if let Some(data) = &mut self.write_histories {
                 data.awaited_hosts.insert(host, awaited_hosts);
                 if precedes_switchover {
@@ -122,12 +130,26 @@ impl Sim {
                     delay_ms += self.rng.range(0, 4_000);
                 }
             }
-            lags = Some(ReplicaLags::from_iter(receivers.iter().map(|host| (self.hosts[*host].name.clone(), 0))));
         }
-        self.enqueue(
-            delay_ms,
-            SimEvent::DeliverEvent { host, daemon_id, event: Box::new(NodeEvent::SyncFinished { resource, lags }) },
-        );
+        let event = Box::new(NodeEvent::SyncMeasured { resource, measurement });
+        self.enqueue(delay_ms, SimEvent::DeliverEvent { host, daemon_id, event });
+    }
+
+    /// Some runs fail, and some find the other replicas advancing. Neither proves that a replica has caught up.
+    fn measure_replicas(&self, receivers: &[usize], random_number: u64) -> Option<SyncMeasurement> {
+        if random_number.is_multiple_of(RUNS_PER_UNUSUAL_SYNC) {
+            return None;
+        }
+        let mut measurement = SyncMeasurement::default();
+        for (index, host) in self.hosts.iter().enumerate() {
+            if receivers.contains(&index) {
+                measurement.lags.insert(host.name.clone(), 0);
+            } else if random_number % RUNS_PER_UNUSUAL_SYNC == 1 {
+                measurement.lags.insert(host.name.clone(), 1);
+                measurement.advanced_to.insert(host.name.clone(), self.now_ms);
+            }
+        }
+        Some(measurement)
     }
 
     pub fn read_position(&mut self, host: usize, daemon_id: u64, resource: ResourceId) {

@@ -3,6 +3,7 @@
 mod absent_replicas;
 pub(crate) mod accept_loss;
 pub(crate) mod data_locations;
+pub(crate) mod database_reports;
 pub(crate) mod disk_commands;
 pub(crate) mod disk_moves;
 pub(crate) mod disks;

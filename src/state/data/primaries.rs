@@ -127,6 +127,7 @@ pub enum ReplicaBehindReason {
     /// `sync` has not found the replica caught up.
     ConfirmsNoCommits,
     PositionUnknown,
+    AsyncNode,
 }
 
 impl ReplicaBehindReason {
@@ -139,6 +140,7 @@ impl ReplicaBehindReason {
             Self::SyncCheckJustFailed => "it may not be in sync (its `promoteIf` check has just failed)",
             Self::ConfirmsNoCommits => "it is not in sync (it does not confirm the commits of the primary)",
             Self::PositionUnknown => "it may lack writes (its `position` command fails or hangs)",
+            Self::AsyncNode => "it may lack writes (its node is in `asyncNodes`)",
         }
     }
 }
@@ -182,6 +184,9 @@ impl State {
         }
         if primary_record.is_newest_data_unknown() {
             return Some(ReplicaBehindReason::NewestDataUnknown);
+        }
+        if file_set.replication.async_nodes.contains(node) && primary_record.node.as_ref() != Some(node) {
+            return Some(ReplicaBehindReason::AsyncNode);
         }
         if let Some(sync) = &primary_record.sync {
             let blocks_writes = sync.unresponsive.contains(node) && self.healthy_primary(resource).is_some();
@@ -362,6 +367,10 @@ impl State {
             primary_record.set_synchronous(spec.files.sync_command(resource).is_some(), self.index);
             if !spec.files.tracks_replicas(resource) && !planted(Planted::InSyncWithoutPromoteIf) {
                 primary_record.in_sync.clear();
+            }
+            // With `sync`, the next report of the primary removes them.
+            if primary_record.sync.is_none() {
+                primary_record.in_sync.retain(|node| !spec.files.is_async_node(resource, node));
             }
             let Some(digest) = self.current_definitions.get(resource) else {
                 primary_record.left_git = true;

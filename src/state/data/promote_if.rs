@@ -74,7 +74,9 @@ impl State {
             return Err(Refusal::StaleObservation);
         }
         let is_strict = self.has(Feature::ReplicaTracking);
-        let has_promote_if = self.spec().is_some_and(|spec| spec.files.has_promote_if(resource));
+        let has_promote_if = self
+            .spec()
+            .is_some_and(|spec| spec.files.has_promote_if(resource) && !spec.files.is_async_node(resource, node));
         let last_check_ms = self.oldest_possible_sync_check_ms(resource, self.proposal_time_ms(ctx));
         let primary_record =
             self.primaries.get_mut(resource).filter(|record| record.sync.is_none()).ok_or(Refusal::StaleObservation)?;

@@ -118,7 +118,31 @@ impl State {
             None => Some(SwitchoverStep::End),
             Some(SwitchoverPlan::AfterProbes) => (!switchover.is_postponed).then_some(SwitchoverStep::Postpone),
             Some(SwitchoverPlan::AfterApproval) if switchover.is_postponed => Some(SwitchoverStep::Begin),
-            Some(SwitchoverPlan::AfterApproval) => (!switchover.is_approved).then_some(SwitchoverStep::Approve),
+            Some(SwitchoverPlan::AfterApproval) if switchover.is_approved => None,
+            Some(SwitchoverPlan::AfterApproval) => {
+                self.awaited_successor(resource).is_none().then_some(SwitchoverStep::Approve)
+            }
+        }
+    }
+
+    /// The next primary of a built-in database with its lag, while clients would have to wait for it to apply that. The
+    /// lag is None until it was measured for this switchover. A host that shuts down cannot wait.
+    pub fn awaited_successor<'a>(&'a self, resource: &'a ResourceId) -> Option<(&'a NodeId, Option<u64>)> {
+        self.spec_if_has(Feature::DatabaseReports)?.files.database(resource)?;
+        let (switchover, primary) = (self.switchovers.get(resource)?, self.primary_needing_switchover(resource)?);
+        let primary_node = OverrideScope::Node(primary.node.clone());
+        if self.overrides.values().any(|entry| entry.kind == OverrideKind::Shutdown && entry.scope == primary_node) {
+            return None;
+        }
+        let (_, assignment) = self.assignment.iter().find(|(instance, assignment)| {
+            instance.resource == *resource && assignment.to.role == Role::Promoted && assignment.to.node != primary.node
+        })?;
+        let successor = &assignment.to.node;
+        match self.database_report(resource, successor) {
+            Some(report) if report.measured_after >= switchover.requested_at => {
+                report.lag_bytes.filter(|lag| *lag > 0).map(|lag| (successor, Some(lag)))
+            }
+            Some(_) | None => (self.now_ms <= switchover.deadline_ms).then_some((successor, None)),
         }
     }
 

@@ -105,6 +105,7 @@ impl State {
     /// The replicas that a report may name as caught up.
     pub fn sync_candidates(&self, resource: &ResourceId) -> BTreeSet<NodeId> {
         let mut nodes = self.following_replicas(resource);
+        nodes.retain(|node| !self.spec().is_some_and(|spec| spec.files.is_async_node(resource, node)));
         // A failed reload returns to the previous files, with which commits may not wait.
         if self.healthy_primary(resource).is_some_and(|(_, claim)| claim.phase == Phase::Reloading)
             && let Some(record) = self.primaries.get(resource)

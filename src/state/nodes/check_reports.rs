@@ -3,7 +3,8 @@
 //! `observations` has no field.
 
 use crate::apply::ApplyContext;
-use crate::{EventKind, Feature, Refusal, State};
+use crate::data::database_reports;
+use crate::{DatabaseReport, EventKind, Feature, Refusal, State};
 use hafen_model::spec::address::AddressConflicts;
 use hafen_model::{Incarnation, InstanceId, NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,8 @@ pub struct CheckReport {
     pub address_conflicts: AddressConflicts,
     /// Why the health checks of other running services fail. The texts may quote those services.
     pub failures: BTreeMap<ResourceId, String>,
+    #[serde(default)]
+    pub databases: BTreeMap<ResourceId, DatabaseReport>,
 }
 
 /// Each reason may quote the output of a program.
@@ -74,6 +77,7 @@ impl State {
                 ctx.emit_event(EventKind::Failed, Some(node), None, text);
             }
         }
+        database_reports::emit_new_events(ctx, node, &previous, report);
         if *report != CheckReport::default() {
             self.check_reports.insert(node.clone(), report.clone());
         }

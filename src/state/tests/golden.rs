@@ -460,10 +460,20 @@ fn format6_sample() -> (Entry, State) {
     let seen_index = hafen_model::LogIndex(7);
     state.awaited_link_confirmations.insert("n3".into(), seen_index);
     commands.push(Command::ConfirmLinks { node: "n3".into(), incarnation: incarnation.clone(), seen_index });
+    let database_report = crate::DatabaseReport {
+        lag_bytes: Some(7),
+        local_slots: ["changes".into()].into(),
+        write_fault: Some("it is read-only".into()),
+        measured_after: seen_index,
+        keeps_up: true,
+        repair_fault: Some(hafen_model::RepairFault::AwaitsCopy("it has no data".into())),
+        events: vec!["copies the database".into()],
+    };
     let report = crate::CheckReport {
         external: [("web".into(), crate::ExternalCheckStatus::Failed("no answer".into()))].into(),
         address_conflicts: [([192, 0, 2, 80].into(), HardwareAddress::from_bytes(&[2, 0, 0, 0, 0, 9]))].into(),
         failures: [("db".into(), "no answer".into())].into(),
+        databases: [("db".into(), database_report)].into(),
     };
     state.check_reports.insert("n3".into(), report.clone());
     commands.push(Command::ReportChecks { node: "n3".into(), incarnation, report });

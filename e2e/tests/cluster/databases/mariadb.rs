@@ -36,7 +36,7 @@ fn a_replica_without_binary_logs_is_copied_and_settings_take_effect() {
     database.sql("n1", "FLUSH LOGS; DO SLEEP(3); PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY").ok();
     database.sh("hafen undrain n2").ok();
     Fault::Switchover.run(&database, &writer, STEP_TIMEOUT).unwrap();
-    database.lab().node("n2").sh("journalctl -u mariadb-app | grep 'copies the database again'").ok();
+    database.wait_for_event("app on n2 copies the database, because the primary no longer has the log");
     assert_eq!(database.sql("n2", "SELECT sum(value) FROM shop.places FOR SYSTEM_TIME ALL").ok(), "1234568");
 
     database

@@ -8,5 +8,8 @@ mod postgresql;
 mod previous_recipes;
 mod privileges;
 mod refused_settings;
+mod replicas;
+mod routine;
 mod total_loss;
+mod unhealthy_primaries;
 mod waiting_commits;

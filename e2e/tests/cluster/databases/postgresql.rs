@@ -11,10 +11,6 @@ fn generate() -> Database {
     Database::generate("postgresql", 3, "n1,n2")
 }
 
-fn add_settings(database: &Database, lines: &str) {
-    database.sh(&format!("cat >>app/postgresql.conf.j2 <<'END'\n{lines}\nEND")).ok();
-}
-
 #[test]
 #[ignore = "takes minutes: make db-test"]
 fn the_most_advanced_replica_is_promoted_and_the_others_follow() {
@@ -49,7 +45,7 @@ fn the_most_advanced_replica_is_promoted_and_the_others_follow() {
 #[ignore = "takes minutes: make db-test"]
 fn a_previous_primary_is_rewound_and_a_replica_without_wal_is_copied() {
     let database = generate();
-    add_settings(&database, "wal_keep_size = 48MB\nmax_slot_wal_keep_size = 64MB");
+    database.add_settings("wal_keep_size = 48MB\nmax_slot_wal_keep_size = 64MB");
     let (n1, writer) = (database.lab().node("n1"), database.deploy());
     let created_at = || n1.sh("stat -c %w /var/lib/postgresql/app").ok();
     let first_copy = created_at();
@@ -77,7 +73,7 @@ fn a_setting_restarts_the_servers_only_if_it_must_and_the_replica_first() {
         [("work_mem", "9MB", false), ("max_connections", "150", true), ("max_connections", "50", true)]
     {
         let previous = start_times();
-        add_settings(&database, &format!("{name} = {value}"));
+        database.add_settings(&format!("{name} = {value}"));
         assert_eq!(database.sh("hafen plan --fail-on outage").status, Some(needs_restart.into()));
         database.push();
         assert_eq!(database.settle(), "n1");
@@ -105,7 +101,7 @@ fn a_third_replica_a_rollback_and_a_rename_cause_no_failure() {
     database.push();
     database.settle();
 
-    add_settings(&database, "work_mem = 9MB");
+    database.add_settings("work_mem = 9MB");
     database.push();
     database.sh("hafen rollback --reason test").ok();
     wait_for_command(&database.cluster, "n1", "runuser -u postgres -- psql -Atc 'SHOW work_mem' | grep 4MB");
@@ -182,7 +178,7 @@ fn an_adoption_names_what_it_would_lose() {
     on_n1("mv /var/lib/postgresql/app /var/lib/postgresql/$v/old && pg_ctlcluster $v old start");
     database.sql("n1", "\\c shop\nALTER TABLE staging SET LOGGED").ok();
     on_n1("pg_ctlcluster $v old stop && mv /var/lib/postgresql/$v/old /var/lib/postgresql/app");
-    add_settings(&database, &on_n1("cat /run/hafen-databases/postgresql-app.missing"));
+    database.add_settings(&on_n1("cat /run/hafen-databases/postgresql-app.missing"));
     database.push();
     database.settle();
     assert!(database.switch_over("n1", "n2"));
@@ -210,7 +206,7 @@ fn a_backup_from_before_a_failover_is_restored_with_the_rows_after_it() {
     let (database, steps) = (generate(), backup_steps());
     database.sh("install -d -o postgres /srv/shared/backup").ok();
     database.write_file("app/backup.yaml", &steps[0]);
-    add_settings(&database, &steps[1]);
+    database.add_settings(&steps[1]);
     let writer = database.deploy();
     follow_manual(&database, &steps[2]);
     Fault::PrimaryPowerCut.run(&database, &writer, STEP_TIMEOUT).unwrap();

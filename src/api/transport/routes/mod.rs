@@ -370,7 +370,8 @@ pub async fn execute_operation(
         summary: prepared_operation.summary,
         wait_for: prepared_operation.wait_for,
         stops: prepared_operation.stopped_service_warnings,
-        warnings: missing_protections_of_operation(&state, &request.operation),
+        warnings: [missing_protections_of_operation(&state, &request.operation), prepared_operation.slot_warnings]
+            .concat(),
         plan: None,
         restart_obstacle: None,
         has_rolling_restart: false,

@@ -145,6 +145,9 @@ documents! {
         port: Option<u16>,
         /// Each commit waits for the replicas that are in sync; default true. Redis is always asynchronous.
         synchronous: Option<bool>,
+        /// A floating address for readers, such as `192.0.2.11/24`. It is on a replica that keeps up with the primary, or
+        /// else on the primary.
+        read_address: Option<String>,
     }
 
     /// How hafen controls the replication of a promotable resource.
@@ -156,6 +159,8 @@ documents! {
         position: Option<Vec<RawString>>,
         /// Writes are blocked while fewer replicas are in sync; default 0, so that a primary continues alone.
         min_in_sync: Option<u32>,
+        /// The nodes whose replicas no commit waits for. Only `hafen promote --accept-loss` promotes one.
+        async_nodes: Option<Vec<RawName>>,
     }
 
     /// A floating address on a certain network interface.

@@ -178,6 +178,19 @@ impl FileSets {
         self.of_resource(resource).map_or(0, |file_set| file_set.replication.min_in_sync)
     }
 
+    pub fn is_async_node(&self, resource: &ResourceId, node: &NodeId) -> bool {
+        self.of_resource(resource).is_some_and(|file_set| file_set.replication.async_nodes.contains(node))
+    }
+
+    pub fn database(&self, resource: &ResourceId) -> Option<&Database> {
+        self.of_resource(resource)?.database.as_ref()
+    }
+
+    pub fn has_async_nodes_or_read_address(&self) -> bool {
+        let mut settings = self.sets.values().map(|file_set| &file_set.replication);
+        settings.any(|replication| !replication.async_nodes.is_empty() || replication.read_address.is_some())
+    }
+
     pub fn has_replication(&self) -> bool {
         self.sets.values().any(|file_set| !is_default(&file_set.replication))
     }
@@ -277,7 +290,7 @@ impl FileSet {
             replication: Replication {
                 sync: self.replication.sync.as_deref().map(without_arguments),
                 position: self.replication.position.as_deref().map(without_arguments),
-                min_in_sync: self.replication.min_in_sync,
+                ..self.replication.clone()
             },
             health: self.health.as_ref().map(|check| HealthCheck { method: check.method.redacted(), ..*check }),
             ..self.clone()

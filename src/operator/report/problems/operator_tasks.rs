@@ -92,6 +92,8 @@ impl ProblemDetector<'_> {
             | ProblemKind::ReplicaBehind { .. }
             | ProblemKind::WritesBlocked { .. }
             | ProblemKind::SyncFailing { .. }
+            | ProblemKind::PrimaryCannotWrite { .. }
+            | ProblemKind::ReplicaNotRepaired { .. }
             | ProblemKind::DatabaseDiskFull { .. }
             | ProblemKind::NoReplica { .. }
             | ProblemKind::NoCurrentReplica { .. }

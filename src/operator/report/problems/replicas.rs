@@ -42,6 +42,15 @@ fn write_problems(spec: &Spec, state: &State, resource: &ResourceId, is_catching
     {
         problems.push(ProblemKind::SyncFailing { resource: resource.clone(), node: key.node.clone() });
     }
+    if let (Some((key, _)), Some(reason)) = (state.healthy_primary(resource), state.write_fault(resource)) {
+        let (resource, node) = (resource.clone(), key.node.clone());
+        problems.push(ProblemKind::PrimaryCannotWrite { resource, node, reason: reason.to_owned() });
+    }
+    for node in file_set.eligible_nodes.keys() {
+        if let Some(fault) = state.database_report(resource, node).and_then(|report| report.repair_fault.clone()) {
+            problems.push(ProblemKind::ReplicaNotRepaired { resource: resource.clone(), node: node.clone(), fault });
+        }
+    }
     for (node, observations) in &state.observations {
         if let Some(database) = &file_set.database
             && observations.full_disks.contains(resource)
@@ -113,8 +122,12 @@ fn step_that_frees_a_node(spec: &Spec, state: &State, resource: &ResourceId, pri
 /// several replicas but only the primary runs, returns one problem that says so.
 fn standby_replica_problems(spec: &Spec, state: &State, resource: &ResourceId, primary: &NodeId) -> Vec<ProblemKind> {
     let standby_claims = state.claims_of(resource).filter(|(key, claim)| key.node != *primary && claim.is_running());
-    let standby_nodes: Vec<&NodeId> = standby_claims.map(|(key, _)| &key.node).collect();
-    let should_have_standby = state.limits(resource).is_some_and(|limits| limits.total > 1);
+    let mut standby_nodes: Vec<&NodeId> = standby_claims.map(|(key, _)| &key.node).collect();
+    standby_nodes.retain(|node| !spec.files.is_async_node(resource, node));
+    let async_nodes =
+        spec.files.of_resource(resource).into_iter().flat_map(|file_set| &file_set.replication.async_nodes);
+    let async_count = async_nodes.filter(|node| *node != primary).count();
+    let should_have_standby = state.limits(resource).is_some_and(|limits| limits.total as usize > 1 + async_count);
     if standby_nodes.is_empty() && should_have_standby {
         let suggestion = step_that_frees_a_node(spec, state, resource, primary);
         return vec![ProblemKind::NoReplica { resource: resource.clone(), primary: primary.clone(), suggestion }];

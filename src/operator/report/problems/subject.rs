@@ -37,6 +37,8 @@ pub(crate) fn subject(problem: &ProblemKind) -> String {
         Kind::ReplicaBehind { resource, node, .. } => format!("replica {resource} {node}"),
         Kind::WritesBlocked { resource } => format!("writes {resource}"),
         Kind::SyncFailing { resource, .. } => format!("sync {resource}"),
+        Kind::PrimaryCannotWrite { resource, node, .. } => format!("writes {resource} {node}"),
+        Kind::ReplicaNotRepaired { resource, node, .. } => format!("repair {resource} {node}"),
         Kind::DatabaseDiskFull { resource, node, .. } => format!("space {resource} {node}"),
         Kind::NoReplica { resource, .. } => format!("replicas {resource}"),
         Kind::DeviceUnusable { device, .. } => format!("device {device}"),

@@ -14,6 +14,7 @@ use crate::report::secrets::REKEY_ADVICE;
 use crate::report::text::{join_first_names, join_names};
 use crate::types::compat::{resource_of, without_details};
 use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, ProblemView, RollbackBy};
+use hafen_model::RepairFault;
 use hafen_model::compat::{self, ProblemWithFix};
 use hafen_model::{NodeId, ResourceId, duration};
 use hafen_plan::MissingAgent;
@@ -320,6 +321,25 @@ fn describe(kind: &ProblemKind) -> Description {
             Description::new(format!("the `sync` command of {resource} fails on {node}"))
                 .detail("a lost replica blocks its writes")
                 .next_step(format!("`journalctl -u hafen -g replication` on {node} shows why"))
+        }
+        ProblemKind::PrimaryCannotWrite { resource, node, reason } => {
+            Description::new(format!("the primary of {resource} on {node} cannot write"))
+                .detail(reason.clone())
+                .next_step(format!(
+                    "`hafen logs {resource} --node {node}` shows more; only a synchronous replica takes over by itself"
+                ))
+        }
+        ProblemKind::ReplicaNotRepaired { resource, node, fault: RepairFault::AwaitsCopy(cause) } => Description::new(
+            format!("replica {resource} on {node} needs a new copy again"),
+        )
+        .detail(cause.clone())
+        .next_step(format!(
+            "remove the cause, which `hafen logs {resource} --node {node}` shows; hafen copies again within an hour"
+        )),
+        ProblemKind::ReplicaNotRepaired { resource, node, fault: RepairFault::Failed(output) } => {
+            Description::new(format!("the repair of replica {resource} on {node} fails"))
+                .detail(output.clone())
+                .next_step("remove that cause; hafen keeps trying")
         }
         ProblemKind::DatabaseDiskFull { resource, node, directory } => {
             Description::new(format!("the disk of {resource} on {node} is full or nearly so"))

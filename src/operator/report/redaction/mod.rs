@@ -66,6 +66,7 @@ fn redact_reason(reason: &mut Reason) -> bool {
         | Reason::SameAs { .. }
         | Reason::UpdateQueued { .. }
         | Reason::AwaitsSyncCheck { .. }
+        | Reason::AwaitsReplica { .. }
         | Reason::RestartRequested
         | Reason::NoTicket { .. }
         | Reason::NotInThisVersion { .. }

@@ -116,6 +116,11 @@ pub fn redacted_state(original: &State) -> State {
     observations.values_mut().flat_map(|node| node.refused_calls.values_mut()).for_each(redact_output);
     for report in check_reports.values_mut() {
         report.failures.values_mut().for_each(redact_output);
+        for database in report.databases.values_mut() {
+            if let Some(hafen_model::RepairFault::Failed(output)) = &mut database.repair_fault {
+                redact_output(output);
+            }
+        }
         report.external.values_mut().filter_map(hafen_state::ExternalCheckStatus::reason_mut).for_each(redact_output);
     }
     nodes.values_mut().for_each(redact_node);

@@ -14,8 +14,9 @@ pub(super) fn replication_views(state: &State) -> Vec<ReplicationView> {
         let has_current_lags = primary.is_some_and(|node| !state.is_sync_failing(resource, node));
         let mut replicas = Vec::new();
         for node in file_set.eligible_nodes.keys().filter(|node| Some(*node) != primary) {
-            let lag_bytes = match &record.sync {
-                Some(sync) if has_current_lags => sync.lags.get(node).copied(),
+            let lag_bytes = match (state.database_report(resource, node), &record.sync) {
+                (Some(report), _) if primary.is_some() => report.lag_bytes,
+                (_, Some(sync)) if has_current_lags => sync.lags.get(node).copied(),
                 _ => None,
             };
             let in_sync = state.replica_behind_reason(spec, resource, node).is_none();

@@ -22,7 +22,8 @@ pub struct ReplicationView {
 pub struct ReplicaView {
     pub node: String,
     pub in_sync: bool,
-    /// How much the replica had not received, at most 15 seconds ago. Null unless a synchronous primary sees it.
+    /// How much the replica had not applied, at most 15 seconds ago. With a `sync` of your own, it is what that prints.
+    /// Null if it is unknown.
     pub lag_bytes: Option<u64>,
 }
 

@@ -253,6 +253,8 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
     let guests_feature = if guests_setting.is_some() { Feature::ExtendedGuests } else { Feature::Guests };
     let (files_setting, files_feature) = if files.has_health_interval() {
         (Some("an external service, or `interval` in `health`"), Feature::CheckReports)
+    } else if files.has_async_nodes_or_read_address() {
+        (Some("`asyncNodes` or `readAddress`"), Feature::DatabaseReports)
     } else if files.has_replication() {
         (Some("`database` or `replication`"), Feature::ReplicationCommands)
     } else if let Some(setting) = files.feature_of_level_4() {

@@ -52,6 +52,7 @@ fn a_conflict_is_one_event_and_a_report_ends_with_its_boot() {
     let mut fixture = upgraded_fixture();
     let report = CheckReport {
         failures: Default::default(),
+        databases: Default::default(),
         external: [("web".into(), ExternalCheckStatus::Passed)].into(),
         address_conflicts: [("192.0.2.80".parse().unwrap(), HardwareAddress::from_bytes(&[2, 0, 0, 0, 0, 9]))].into(),
     };

@@ -293,6 +293,7 @@ fn event_behind_assignment_reason(earlier_events: &EarlierEvents<'_>, reason: &R
         | Reason::SameAs { .. }
         | Reason::UpdateQueued { .. }
         | Reason::AwaitsSyncCheck { .. }
+        | Reason::AwaitsReplica { .. }
         | Reason::LinkDown { .. }
         | Reason::RestartRequested
         | Reason::NoTicket { .. }

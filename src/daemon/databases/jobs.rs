@@ -1,0 +1,99 @@
+//! Inspects each built-in database that runs on this node, and repairs it unless it is in maintenance.
+
+use super::repair_schedule::RepairSchedule;
+use crate::shared::Daemon;
+use hafen_agent::RepairOutcome;
+use hafen_model::{Database, Epoch, NodeId, ResourceId};
+use hafen_reconcile::NodeEvent;
+use hafen_state::State;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+const INSPECTION_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum JobKind {
+    Inspect,
+    Repair,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Job {
+    kind: JobKind,
+    resource: ResourceId,
+    epoch: Epoch,
+}
+
+pub(crate) async fn follow_claims(daemon: Arc<Daemon>) {
+    let mut states = daemon.log().watch_state();
+    let mut running_jobs: BTreeMap<Job, DropGuard> = BTreeMap::new();
+    loop {
+        let jobs = jobs_on(&states.borrow_and_update(), &daemon.node_config().name);
+        running_jobs.retain(|job, _| jobs.contains_key(job));
+        for (job, database) in jobs {
+            if running_jobs.contains_key(&job) {
+                continue;
+            }
+            let (daemon, resource, token) = (daemon.clone(), job.resource.clone(), CancellationToken::new());
+            match job.kind {
+                JobKind::Inspect => tokio::spawn(inspect(daemon, resource, database, token.clone())),
+                JobKind::Repair => tokio::spawn(repair(daemon, resource, database, token.clone())),
+            };
+            running_jobs.insert(job, token.drop_guard());
+        }
+        if states.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn jobs_on(state: &State, node: &NodeId) -> BTreeMap<Job, Database> {
+    let mut jobs = BTreeMap::new();
+    let Some(spec) = state.spec() else { return jobs };
+    for resource in state.primaries.keys() {
+        let Some(database) = spec.files.database(resource) else { continue };
+        let Some(claim) = state.claim_on(resource, node).filter(|claim| claim.is_running()) else { continue };
+        let job = |kind: JobKind| Job { kind, resource: resource.clone(), epoch: claim.epoch };
+        jobs.insert(job(JobKind::Inspect), database.clone());
+        if database.is_sql_server() && !state.is_unmanaged_on(resource, node) {
+            jobs.insert(job(JobKind::Repair), database.clone());
+        }
+    }
+    jobs
+}
+
+/// A run is never cut short, because it takes the events that the program has left.
+async fn inspect(daemon: Arc<Daemon>, resource: ResourceId, database: Database, token: CancellationToken) {
+    while !token.is_cancelled() {
+        let began = daemon.log().watch_state().borrow().index;
+        let inspection = daemon.runner().inspect_database(&database).await;
+        let _ =
+            daemon.parts.events.send(NodeEvent::DatabaseInspected { resource: resource.clone(), began, inspection });
+        tokio::time::sleep(INSPECTION_INTERVAL).await;
+    }
+}
+
+async fn repair(daemon: Arc<Daemon>, resource: ResourceId, database: Database, token: CancellationToken) {
+    let report = |fault| _ = daemon.parts.events.send(NodeEvent::RepairFault { resource: resource.clone(), fault });
+    let (mut schedule, started_at) = (RepairSchedule::default(), Instant::now());
+    report(None);
+    while !token.is_cancelled() {
+        let may_copy = schedule.may_copy(started_at.elapsed());
+        let outcome = daemon.runner().repair_database(&resource, &database, may_copy, token.cancelled()).await;
+        if token.is_cancelled() {
+            break;
+        }
+        if let RepairOutcome::Failed(why) = &outcome {
+            tracing::warn!(%resource, why, "the repair of the replication failed");
+        }
+        let previous_fault = schedule.fault().cloned();
+        let pause = schedule.record(outcome, may_copy, started_at.elapsed());
+        if schedule.fault() != previous_fault.as_ref() {
+            report(schedule.fault().cloned());
+        }
+        token.run_until_cancelled(tokio::time::sleep(pause)).await;
+    }
+    report(None);
+}
