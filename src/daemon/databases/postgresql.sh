@@ -264,7 +264,10 @@ record_settings() {
 needs_restart() {
     local name
     for name in $(sql -c 'SELECT lower(name) FROM pg_settings WHERE pending_restart'); do
-        [ -e "$run_files.settings" ] || return 0
+        if [ ! -e "$run_files.settings" ]; then
+            [ "$etc/settings.conf" -nt "$data/postmaster.opts" ]
+            return
+        fi
         [ "$(grep "^$name " "$run_files.settings")" = "$(file_settings | grep "^$name ")" ] || return 0
     done
     return 1

@@ -29,12 +29,24 @@ fn the_paths_follow_the_settings_file_and_not_the_name() {
 }
 
 #[test]
+fn a_read_address_may_run_beside_any_replica() {
+    let spec = load_changed("port: 5432", "readAddress: 10.77.0.105/24").spec.unwrap();
+    let address = spec.files.of_resource(&"orders".into()).unwrap().replication.read_address.as_ref().unwrap();
+    assert_eq!(spec.floating_address_of(address), Some([10, 77, 0, 105].into()));
+    assert_eq!(spec.colocations[address.as_str()].with.role, None);
+}
+
+#[test]
 fn each_mistake_is_an_error() {
     for (text, replacement, error) in [
         ("  files:", "  promoteIf: [mine]\n  files:", "replaces `promoteIf`"),
         ("  files:", "  replication: { minInSync: 2 }\n  files:", "could never write"),
         ("port: 5432 }", "synchronous: false }\n  replication: { minInSync: 1 }", "needs synchronous"),
         ("promotable: {}", "promotable: { max: 2 }", "only one primary"),
+        ("  files:", "  replication: { minInSync: 1, asyncNodes: [n2] }\n  files:", "could never write"),
+        ("  files:", "  replication: { asyncNodes: [n3] }\n  files:", "cannot run on `n3`"),
+        ("  files:", "  replication: { asyncNodes: [n1, n2] }\n  files:", "no node left for its primary"),
+        ("port: 5432", "readAddress: 10.77.0.300", "not a valid IP address"),
         ("promotable: {}", "max: 2", "cannot replicate"),
         ("/settings.conf", "/postgresql.conf", "needs the file /etc/postgresql-orders/settings.conf"),
         ("replication: { file", "copy: { file", "needs the secret `replication`"),

@@ -13,8 +13,6 @@ use hafen_reconcile::NodeEvent;
 use hafen_state::Feature;
 use std::collections::{BTreeMap, BTreeSet};
 
-const RUNS_PER_UNUSUAL_SYNC: u64 = 16;
-
 pub fn synchronous(min_in_sync: usize) -> Replication {
     Replication {
         sync: Some(vec!["sync".into()]),
@@ -26,6 +24,26 @@ pub fn synchronous(min_in_sync: usize) -> Replication {
 
 /// The numbers of the writes that a replica has, in their order.
 type History = Vec<u32>;
+
+/// What a run of `sync` reports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SyncOutput {
+    /// The replicas that have everything.
+    Receivers,
+    /// Also the other replicas, as advancing. That is no proof of anything.
+    Advancing,
+    Failure,
+}
+
+impl SyncOutput {
+    fn from_random(number: u64) -> Self {
+        match number % 16 {
+            0 => Self::Failure,
+            1 => Self::Advancing,
+            _ => Self::Receivers,
+        }
+    }
+}
 
 /// The data of the one database of a cluster.
 #[derive(Debug, Clone)]
@@ -41,6 +59,8 @@ pub struct WriteHistories {
     given_up: BTreeSet<u32>,
     /// How often a primary has prepared for a switchover.
     checkpoint_count: usize,
+    /// None: it is random.
+    sync_output: Option<SyncOutput>,
 }
 
 impl WriteHistories {
@@ -135,16 +155,16 @@ impl Sim {
         self.enqueue(delay_ms, SimEvent::DeliverEvent { host, daemon_id, event });
     }
 
-    /// Some runs fail, and some find the other replicas advancing. Neither proves that a replica has caught up.
     fn measure_replicas(&self, receivers: &[usize], random_number: u64) -> Option<SyncMeasurement> {
-        if random_number.is_multiple_of(RUNS_PER_UNUSUAL_SYNC) {
+        let output = self.write_histories.as_ref()?.sync_output.unwrap_or(SyncOutput::from_random(random_number));
+        if output == SyncOutput::Failure {
             return None;
         }
         let mut measurement = SyncMeasurement::default();
         for (index, host) in self.hosts.iter().enumerate() {
             if receivers.contains(&index) {
                 measurement.lags.insert(host.name.clone(), 0);
-            } else if random_number % RUNS_PER_UNUSUAL_SYNC == 1 {
+            } else if output == SyncOutput::Advancing {
                 measurement.lags.insert(host.name.clone(), 1);
                 measurement.advanced_to.insert(host.name.clone(), self.now_ms);
             }
@@ -175,6 +195,7 @@ impl Sim {
                 acknowledged: History::new(),
                 given_up: BTreeSet::new(),
                 checkpoint_count: 0,
+                sync_output: None,
             });
         }
         let Some(data) = self.write_histories.as_mut().filter(|data| data.service_id == service_id) else { return };

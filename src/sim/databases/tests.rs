@@ -92,6 +92,61 @@ found_by!(
     a_primary_continues_alone_even_in_maintenance_unless_it_has_min_in_sync
 );
 
+fn set_sync_output(sim: &mut Sim, output: SyncOutput) {
+    sim.write_histories.as_mut().unwrap().sync_output = Some(output);
+}
+
+#[test]
+fn a_failing_sync_removes_a_lost_replica_and_keeps_the_other() {
+    let mut sim = converged_sim(synchronous(0));
+    set_sync_output(&mut sim, SyncOutput::Failure);
+    sim.power_off_permanently(1);
+    run_for(&mut sim, 10_000);
+    assert_eq!(in_sync(&sim), ["n3"]);
+    assert!(accepts_writes(&mut sim));
+}
+
+#[test]
+fn advancing_keeps_a_replica_in_sync_and_brings_none_back() {
+    let mut sim = converged_sim(synchronous(0));
+    set_sync_output(&mut sim, SyncOutput::Receivers);
+    cut_replication(&mut sim, &[1], 60_000);
+    run_until_condition(&mut sim, |sim| in_sync(sim) == ["n3"]);
+    set_sync_output(&mut sim, SyncOutput::Advancing);
+    cut_replication(&mut sim, &[2], 60_000);
+    run_for(&mut sim, 20_000);
+    assert_eq!(in_sync(&sim), ["n3"]);
+}
+
+#[test]
+fn a_failed_primary_yields_to_a_synchronous_replica_if_it_has_one() {
+    for (cut_hosts, should_stay) in [(&[][..], false), (&[1, 2][..], true)] {
+        let mut sim = converged_sim(synchronous(0));
+        cut_replication(&mut sim, cut_hosts, 60_000);
+        run_for(&mut sim, 10_000);
+        sim.kill_service(0, &sim.write_histories.as_ref().unwrap().service_id.clone());
+        run_for(&mut sim, 15_000);
+        assert_eq!(sim.database_primary().unwrap() == 0, should_stay);
+    }
+}
+
+#[test]
+fn an_async_node_is_never_awaited_or_promoted() {
+    for replication in [synchronous(0), asynchronous()] {
+        let mut sim = converged_sim(replication);
+        for file_set in std::sync::Arc::make_mut(&mut sim.spec.files).sets.values_mut() {
+            file_set.replication.async_nodes.insert("n3".into());
+        }
+        sim.push();
+        run_for(&mut sim, 15_000);
+        assert_eq!(in_sync(&sim), ["n2"]);
+        cut_replication(&mut sim, &[1], 500);
+        sim.power_off_permanently(0);
+        run_until_condition(&mut sim, |sim| sim.database_primary().is_some());
+        assert_eq!(sim.database_primary(), Some(1));
+    }
+}
+
 #[test]
 fn the_most_advanced_replica_is_promoted_and_the_other_follows_without_a_restart() {
     for replication in [synchronous(0), asynchronous()] {

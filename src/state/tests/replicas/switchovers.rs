@@ -1,7 +1,8 @@
 //! When the planned demotion of a primary is approved.
 
 use super::*;
-use crate::{SwitchoverPlan, SwitchoverStep};
+use crate::{CheckReport, DatabaseReport, SwitchoverPlan, SwitchoverStep};
+use hafen_model::{Database, DatabaseEngine};
 
 impl StateFixture {
     pub(in crate::tests) fn switchover_command(&self, step: SwitchoverStep) -> Command {
@@ -40,6 +41,31 @@ fn a_failed_check_withdraws_the_approval_and_cancels_the_drain() {
     fixture.monitor_primary();
     fixture.apply_ok(fixture.switchover_command(SwitchoverStep::CancelRequests));
     assert!(fixture.state.overrides.is_empty());
+}
+
+#[test]
+fn a_database_is_switched_over_only_when_its_successor_has_applied_its_backlog() {
+    let mut fixture = replicated_cluster();
+    for file_set in Arc::make_mut(&mut fixture.manifests.spec.files).sets.values_mut() {
+        let (engine, data_dir, settings_file) =
+            (DatabaseEngine::MariaDB, "/srv/db".into(), "/etc/db/settings.conf".into());
+        file_set.database = Some(Database { engine, data_dir, port: 3306, settings_file });
+    }
+    fixture.push("3");
+    let earlier_index = fixture.state.index;
+    fixture.drain_primary();
+    fixture.add_assignment("drbd:1@n2", Role::Promoted);
+    fixture.report_in_sync(true);
+    let index = fixture.state.index;
+    for (measured_after, lag_bytes, is_approved) in
+        [(earlier_index, Some(0), false), (index, Some(1), false), (index, None, true), (index, Some(0), true)]
+    {
+        let database = DatabaseReport { lag_bytes, measured_after, ..DatabaseReport::default() };
+        let report = CheckReport { databases: [("drbd".into(), database)].into(), ..CheckReport::default() };
+        let incarnation = fixture.state.nodes["n2"].incarnation.clone();
+        fixture.apply_ok(Command::ReportChecks { node: "n2".into(), incarnation, report });
+        assert_eq!(fixture.next_step(), is_approved.then_some(SwitchoverStep::Approve), "{lag_bytes:?}");
+    }
 }
 
 #[test]
