@@ -136,10 +136,23 @@ impl Database {
         self.sh(&format!("cat >>app/{file} <<'END'\n{lines}\nEND")).ok();
     }
 
+    /// Does on n1 and n2 what their daemons would.
+    pub fn run_repairs_without_daemons(&self) {
+        let repair = format!("while sleep 1; do {} repair --copy; done", self.unit());
+        for node in ["n1", "n2"] {
+            self.lab().node(node).sh(&format!("({repair}) </dev/null &>/dev/null &")).ok();
+        }
+    }
+
+    /// The launcher has the same name.
+    fn unit(&self) -> String {
+        format!("{}-app", self.recipe.trim_end_matches("-replicated"))
+    }
+
     /// Lets [`routine::hang_disk`] affect the servers that start from now on.
     pub fn prepare_hanging_disks(&self) {
         self.lab().build_library("hanging_sync");
-        let directory = format!("/etc/systemd/system/{}-app.service.d", self.recipe.trim_end_matches("-replicated"));
+        let directory = format!("/etc/systemd/system/{}.service.d", self.unit());
         for node in self.lab().nodes() {
             let settings = format!("[Service]\\nEnvironment={}\\n", routine::PRELOAD_HANGING_SYNC);
             node.sh(&format!("mkdir -p {directory} && printf '{settings}' >{directory}/lab.conf && sync")).ok();

@@ -146,7 +146,7 @@ fn parse_measurement(output: &str) -> SyncMeasurement {
     let mut measurement = SyncMeasurement::default();
     for line in output.lines() {
         let (node, lag, position) = match *Vec::from_iter(line.split_whitespace()) {
-            [node, lag] | [node, lag, "-"] => (node, lag.parse::<u64>(), Ok(None)),
+            [node, lag] => (node, lag.parse::<u64>(), Ok(None)),
             [node, lag, position] => (node, lag.parse(), position.parse::<u64>().map(Some)),
             _ => continue,
         };
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn only_a_name_with_a_number_is_a_lag() {
-        let output = "WARNING: n4 0\nn2 0\r\nn2 70\n n3\t12\nn5\nn6 -1\nn7 5 900\nn8 5 -\nn9 0 bytes\n";
+        let output = "WARNING: n4 0\nn2 0\r\nn2 70\n n3\t12\nn5\nn6 -1\nn7 5 900\nn8 5\nn9 0 bytes\n";
         let SyncMeasurement { lags, advanced_to } = parse_measurement(output);
         assert_eq!(lags, [("n2".into(), 0), ("n3".into(), 12), ("n7".into(), 5), ("n8".into(), 5)].into());
         assert_eq!(advanced_to, [("n7".into(), 900)].into());

@@ -372,7 +372,7 @@ sync_replicas() {
     within $((1 + enabled)) measure_lag || true
     [ -n "$lag" ] || return 0
     [ "$position" != "$first_position" ] || position=-
-    echo "$other_nodes $lag $position"
+    print_lag "$other_nodes" "$lag" "$position"
 }
 
 # Usage: bytes_after FILE OFFSET, in a binary log or a relay log of this node. At least 1.

@@ -368,7 +368,7 @@ omit_diverged_replicas() {
             fi
             echo "$connection $token" >"$run_files.$slot"
         fi
-        echo "$name $lag $position"
+        print_lag "$name" "$lag" "$position"
     done
 }
 

@@ -210,6 +210,9 @@ restart_server() {
 # Whether hafen's last `sync` has named one.
 has_synchronous_replica() { [ -e "$run_files.has-replica" ]; }
 
+# Usage: print_lag NODE BYTES POSITION. The position is `-` unless the replica has advanced.
+print_lag() { if [[ $2 = 0 || $3 = - ]]; then echo "$1 $2"; else echo "$1 $2 $3"; fi; }
+
 sync_with() {
     if [ $# = 0 ]; then rm -f "$run_files.has-replica"; else : >"$run_files.has-replica"; fi
     sync_replicas "$@"

@@ -37,6 +37,11 @@ fn diverge(recipe: &'static str, engine: &str, promoted_first: &str, statements:
     database
 }
 
+fn start_replica(database: &Database, engine: &str) {
+    database.lab().node("n2").sh(&format!("systemctl start {engine}-app")).ok();
+    database.run_repairs_without_daemons();
+}
+
 /// Waits until both kinds of replication count n2 as in sync. Neither may do so while n2 has its own rows.
 fn assert_in_sync_only_with_a_new_copy(database: &Database, engine: &str, count_rows: &str) {
     let (n1, n2) = (database.lab().node("n1"), database.lab().node("n2"));
@@ -57,7 +62,7 @@ fn assert_in_sync_only_with_a_new_copy(database: &Database, engine: &str, count_
 fn postgresql_with_the_same_timeline_number() {
     let insert = "\\c shop\nINSERT INTO orders SELECT generate_series(1, 1000)";
     let database = diverge("postgresql", "postgresql", "n2", [insert, "SELECT 1"]);
-    database.lab().node("n2").sh("systemctl start postgresql-app").ok();
+    start_replica(&database, "postgresql");
     assert_in_sync_only_with_a_new_copy(&database, "postgresql", "\\c shop\nSELECT count(*) FROM orders WHERE id = 1");
 
     // The primary must still see the token when the clients of the replica have taken every connection.
@@ -85,7 +90,8 @@ fn a_diverged_postgresql_replica_confirms_no_commit() {
 
     // The lock keeps n2 from changing to its new copy.
     let hold_lock = "flock /etc/postgresql-app sh -c 'until [ -e /tmp/release ]; do sleep 0.1; done' &>/dev/null &";
-    n2.sh(&format!("{hold_lock} systemctl start postgresql-app")).ok();
+    n2.sh(hold_lock).ok();
+    start_replica(&database, "postgresql");
     let has_confirmed =
         format!("SELECT bool_or(restart_lsn >= '{position}') FROM pg_replication_slots WHERE NOT temporary");
     lab.wait_until(STEP_TIMEOUT, "n2 has stored the WAL", || database.sql("n1", &has_confirmed).ok() == "t");
@@ -105,6 +111,6 @@ fn mariadb_with_a_primary_that_has_returned_to_a_snapshot() {
         "INSERT INTO shop.orders VALUES (2); INSERT INTO shop.orders VALUES (3)",
     ];
     let database = diverge("mariadb-replicated", "mariadb", "n1", statements);
-    database.lab().node("n2").sh("systemctl start mariadb-app").ok();
+    start_replica(&database, "mariadb");
     assert_in_sync_only_with_a_new_copy(&database, "mariadb", "SELECT count(*) FROM shop.orders WHERE id = 1");
 }

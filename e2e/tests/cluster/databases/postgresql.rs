@@ -26,7 +26,7 @@ fn the_most_advanced_replica_is_promoted_and_the_others_follow() {
     for node in ["n2", "n3"] {
         restore_replication(lab.node(node));
     }
-    database.wait_for_status("asynchronous; primary on n4; n1 not in sync; n2 in sync; n3 in sync");
+    database.wait_for_status("asynchronous; primary on n4; n1 not in sync; n2 in sync, lag 0 KiB; n3 in sync");
     assert_eq!(database.sql("n2", START_TIME).ok(), start_time);
 
     database.sh("sed -i 's/synchronous: false/port: 5432/' app/app.yaml").ok();

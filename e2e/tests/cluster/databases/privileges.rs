@@ -33,7 +33,19 @@ fn postgresql_chooses_nothing_that_root_or_the_superuser_runs() {
 
     database.sh("hafen drain n2 --reason test").ok();
     sh_as(n2, "postgres", OWN_TOOLS).ok();
-    for command in ["prepare", "check", "health", "position", "in-sync", "recover", "copy-again"] {
+    for command in [
+        "prepare",
+        "check",
+        "health",
+        "position",
+        "in-sync",
+        "inspect",
+        "repair",
+        "recovery-advances",
+        "resists-kill",
+        "recover",
+        "copy-again",
+    ] {
         // Most of them fail, because the server does not run.
         n2.sh(&format!("postgresql-app {command}"));
     }

@@ -48,6 +48,7 @@ fn an_async_node_delays_no_commit_and_is_promoted_only_by_an_operator() {
     database.sql("n1", "CREATE TABLE reports AS SELECT 7").ok();
     wait_for_command(&database.cluster, "n3", "runuser -u postgres -- psql -c 'TABLE reports'");
     database.lab().node("n1").off();
+    database.wait_for_status("n1 was fenced");
     database.wait_for_status("--accept-loss");
     database.sh("hafen promote app-replicas --on n3 --accept-loss --reason test").ok();
     database.wait_for_status("primary on n3");

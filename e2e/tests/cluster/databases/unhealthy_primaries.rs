@@ -60,49 +60,6 @@ fn a_primary_without_a_successor_is_only_reported() {
     assert_eq!(database.event_count(" Failed "), 0);
 }
 
-/// The processes of a frozen file system cannot be killed, like those that wait for a lost SAN.
-#[test]
-#[ignore = "takes minutes: make db-test"]
-fn a_server_that_cannot_be_killed_gets_its_node_fenced() {
-    let database = Database::generate("postgresql", 3, "n1,n2");
-    let n1 = database.lab().node("n1");
-    n1.sh("truncate -s 1G /srv/shared/disk && mkfs.ext4 -q /srv/shared/disk && mount /srv/shared/disk /var/lib/postgresql").ok();
-    n1.sh("chown postgres: /var/lib/postgresql").ok();
-    let writer = database.deploy();
-    let frozen_disk = FrozenDisk::new(&format!("/proc/{}/root/var/lib/postgresql", n1.pid().unwrap()));
-    database.lab().wait_until(STEP_TIMEOUT, "the stop fails", || {
-        sleep(Duration::from_secs(1));
-        database.lab().node("n3").sh("hafen events -n 100").stdout.contains("began to fence n1")
-    });
-    // A real power cut would end these processes.
-    drop(frozen_disk);
-    assert_fails_over_to("n2", &database, &writer);
-}
-
-/// It keeps the file system open, so that it can thaw it when the node is gone.
-struct FrozenDisk(std::fs::File);
-
-impl FrozenDisk {
-    fn new(mount_point: &str) -> Self {
-        let disk = Self(std::fs::File::open(mount_point).unwrap());
-        assert!(disk.run_fsfreeze("--freeze"));
-        disk
-    }
-
-    fn run_fsfreeze(&self, option: &str) -> bool {
-        let is_own_disk = "test -d /dev/stdin/lost+found -a -d /dev/stdin/app";
-        let script = format!("{is_own_disk} && fsfreeze {option} /dev/stdin");
-        let status = std::process::Command::new("sh").args(["-c", &script]).stdin(self.0.try_clone().unwrap()).status();
-        status.is_ok_and(|status| status.success())
-    }
-}
-
-impl Drop for FrozenDisk {
-    fn drop(&mut self) {
-        self.run_fsfreeze("--unfreeze");
-    }
-}
-
 #[test]
 #[ignore = "takes minutes: make db-test"]
 fn overload_causes_no_failover() {

@@ -157,6 +157,7 @@ fn a_demoted_mariadb_does_not_acknowledge_the_commit_of_an_administrator_when_it
     unattended.run("n1", "{ mariadb -e 'INSERT INTO shop.orders VALUES (1)'; echo $? >/tmp/status; } &>/dev/null &");
     unattended.wait_for_answer("n2", "SELECT count(*) FROM shop.orders WHERE id = 1", "1");
     unattended.run("n2", &unattended.apply(true));
+    unattended.database.run_repairs_without_daemons();
     wait_for_command(&unattended.database.cluster, "n1", "mariadb-app in-sync");
     unattended.run("n1", "grep -x 1 /tmp/status");
 }
