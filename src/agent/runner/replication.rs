@@ -67,8 +67,12 @@ impl AgentRunner {
     }
 
     /// A server that does not answer may still have left events, so the output counts even after a failure.
-    pub async fn inspect_database(&self, database: &Database) -> DatabaseInspection {
-        let result = command::run(command::program(&[&database.launcher(), "inspect"], INSPECTION_TIMEOUT)).await;
+    pub async fn inspect_database(&self, database: &Database, has_successor: bool) -> DatabaseInspection {
+        let mut command = vec![database.launcher(), "inspect".to_owned()];
+        if has_successor {
+            command.push("--has-successor".to_owned());
+        }
+        let result = command::run(command::program(&command, INSPECTION_TIMEOUT)).await;
         parse_inspection(result.output.expose())
     }
 

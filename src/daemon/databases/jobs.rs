@@ -5,7 +5,7 @@ use crate::shared::Daemon;
 use hafen_agent::RepairOutcome;
 use hafen_model::{Database, Epoch, NodeId, ResourceId};
 use hafen_reconcile::NodeEvent;
-use hafen_state::State;
+use hafen_state::{Feature, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -64,11 +64,22 @@ fn jobs_on(state: &State, node: &NodeId) -> BTreeMap<Job, Database> {
     jobs
 }
 
+/// Whether this node has the primary, and a synchronous replica would take over if that failed.
+fn has_successor(state: &State, resource: &ResourceId, node: &NodeId) -> bool {
+    let Some(record) = state.primaries.get(resource).filter(|record| record.sync.is_some()) else { return false };
+    state.has(Feature::FailedPrimariesYield)
+        && state.serving_primary(resource).is_some_and(|(key, _)| key.node == *node)
+        && !state.is_unmanaged_on(resource, node)
+        && !record.responsive_replicas().is_empty()
+}
+
 /// A run is never cut short, because it takes the events that the program has left.
 async fn inspect(daemon: Arc<Daemon>, resource: ResourceId, database: Database, token: CancellationToken) {
     while !token.is_cancelled() {
-        let began = daemon.log().watch_state().borrow().index;
-        let inspection = daemon.runner().inspect_database(&database).await;
+        let state = daemon.log().watch_state().borrow().clone();
+        let (began, has_successor) = (state.index, has_successor(&state, &resource, &daemon.node_config().name));
+        drop(state);
+        let inspection = daemon.runner().inspect_database(&database, has_successor).await;
         let _ =
             daemon.parts.events.send(NodeEvent::DatabaseInspected { resource: resource.clone(), began, inspection });
         tokio::time::sleep(INSPECTION_INTERVAL).await;

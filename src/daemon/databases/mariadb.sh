@@ -330,7 +330,7 @@ demote() {
         else
             signal_supervisor USR1
             # Its successor has every commit, and need not wait for the recovery.
-            if $was_killed && $synchronous; then return; fi
+            if $synchronous; then return; fi
             wait_until is_ready
         fi
     fi

@@ -75,11 +75,11 @@ LIMITS=(max_connections max_worker_processes max_wal_senders max_prepared_transa
     max_locks_per_transaction:max_locks_per_xact)
 
 create_data() {
-    local pair options=()
+    local pair own_limits=()
     initdb --pgdata="$1" --data-checksums --encoding=UTF8 --auth=peer
     # Otherwise the limits of initdb would count as those of a primary.
-    for pair in "${LIMITS[@]}"; do options+=("--${pair%:*}=$(configured "${pair%:*}")"); done
-    postgres --single -D "$1" "${options[@]}" postgres </dev/null >/dev/null
+    for pair in "${LIMITS[@]}"; do own_limits+=("--${pair%:*}=$(configured "${pair%:*}")"); done
+    postgres --single -D "$1" "${own_limits[@]}" postgres </dev/null >/dev/null
 }
 
 copy_data() {
@@ -181,7 +181,7 @@ hasten_shutdown() {
     if ! $promoted && ! is_replica; then is_demotion=true; fi
     if within 1 has_ended "$1"; then return; fi
     end_children_titled "$1" 'walsender (?!replication )'
-    if $is_demotion && has_synchronous_replica && ! within 1 has_sent_all_wal "$1"; then
+    if $is_demotion && has_successor && ! within 1 has_sent_all_wal "$1"; then
         end_children_titled "$1" walsender
         within 1 has_no_connections "$1" || kill -QUIT "$1" || true
         wait_until has_no_connections "$1"
@@ -191,7 +191,7 @@ hasten_shutdown() {
         position=$(((0x${position%/*} << 32) + 0x${position#*/} + 1))
     fi
     if $is_demotion; then
-        echo "$position" >"$run_files.shutdown"
+        echo "$1 $position" >"$run_files.shutdown"
         setsid "$launcher" run watch_shutdown "$1" </dev/null &>/dev/null 9<&- &
         exit 0
     fi
@@ -200,6 +200,14 @@ hasten_shutdown() {
 }
 
 is_shutting_down() { [ -n "$(find "$run_files.shutdown" -newermt '5 seconds ago' 2>/dev/null)" ]; }
+abort_shutdown() {
+    local server
+    read -r server _ <"$run_files.shutdown" || return 0
+    rm -f "$run_files.shutdown"
+    has_ended "$server" || kill -QUIT "$server" || true
+}
+
+has_restarted() { touch -c "$run_files.shutdown" && is_ready; }
 unarchived_files() { find "$data/pg_wal/archive_status" -name '*.ready'; }
 
 # No other node archives the WAL of a demoted primary, so its shutdown continues for as long as it advances.
@@ -216,9 +224,12 @@ watch_shutdown() {
         fi
         sleep 0.2
     done
-    if rm "$run_files.shutdown" && [ -n "$(unarchived_files)" ]; then
+    if [[ -e $run_files.shutdown && -n $(unarchived_files) ]]; then
         record_event "was demoted before it had archived all WAL; make a new backup"
     fi
+    # Until the next server answers, only this file has the position with which the successor is compared.
+    within $MAX_SHUTDOWN_STALL_SECONDS has_restarted || true
+    rm -f "$run_files.shutdown"
 }
 
 # Health
@@ -281,6 +292,11 @@ disconnect_former_peers() {
 }
 
 demote() {
+    if ! is_replica; then
+        # If the replicas miss the last checkpoints, pg_rewind needs the WAL since an earlier one.
+        echo 'wal_keep_size = 1TB' >>"$run_files.sync.conf"
+        kill -HUP "$(server_pid)"
+    fi
     if ! is_replica || needs_restart; then restart_server replica; fi
     disconnect_former_peers
 }
@@ -485,7 +501,7 @@ end_of_wal() {
 position() {
     has_data || fail "this node has no copy of the database"
     if is_shutting_down; then
-        grep . "$run_files.shutdown" || fail "the server is still shutting down"
+        cut -d' ' -f2 "$run_files.shutdown" | grep . || fail "the server is still shutting down"
         return
     fi
     is_replica || fail "this server is a primary"

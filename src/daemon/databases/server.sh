@@ -3,8 +3,8 @@
 #
 # The program of the database sets `user`, `stop_signal`, `pid_file` and `run_files` (a prefix), and defines has_data,
 # is_ready, is_replica, primary_answers, runs_on, create_data, copy_data, exec_server, inspect_server, repair_server,
-# write_locally, log_files, recovering_pids, hasten_shutdown, is_shutting_down, must_prepare_shutdown and, if that can
-# succeed, prepare_shutdown. Root runs its prepare_check and reload_as_root.
+# write_locally, log_files, recovering_pids, hasten_shutdown, is_shutting_down and must_prepare_shutdown. If those
+# can succeed, it needs abort_shutdown and prepare_shutdown. Root runs its prepare_check and reload_as_root.
 #
 # A start of the unit deletes `$run_files.*`, and keeps `$run_files-*`.
 
@@ -49,6 +49,8 @@ supervise() {
     trap 'end_server replica' USR1
     trap 'end_server primary' USR2
     trap 'end_server new-copy' ALRM
+    # This does nothing, unless the node goes back to hafen 0.4, whose daemon runs no repairs.
+    while sleep 1; do "$launcher" maintain || true; done &
     until [ "$mode" = stop ]; do
         "$launcher" serve "$mode" &
         server=$!
@@ -82,7 +84,7 @@ serve() {
         # The new data may need another version of the server.
         exec "$launcher" serve replica
     fi
-    rm -f "$run_files".{has-replica,write-fault}
+    rm -f "$run_files".{has-successor,write-fault}
     exec_server "$1"
 }
 
@@ -175,13 +177,12 @@ unlock_role() { exec 9<&-; }
 server_pid() { head -1 "$pid_file" 2>/dev/null; }
 has_ended() { [ ! -e "/proc/$1" ]; }
 
-# Returns when the server has ended. Sets `was_killed` if the next one must first recover as from a crash.
+# Returns when the server has ended.
 signal_supervisor() {
     local supervisor previous_server
     is_supervised || fail "the server needs a restart, but $unit does not run \`$launcher supervise\`"
     supervisor=$(main_pid)
     previous_server=$(server_pid)
-    was_killed=false
     if ! must_prepare_shutdown || prepare_shutdown; then
         kill -s "$1" "$supervisor"
         hasten_shutdown "$previous_server"
@@ -191,7 +192,6 @@ signal_supervisor() {
         kill -KILL "$previous_server" || true
         kill -s "$1" "$supervisor"
         kill -CONT "$supervisor"
-        was_killed=true
     fi
     wait_until has_ended "$previous_server"
 }
@@ -207,16 +207,11 @@ restart_server() {
     wait_until is_ready
 }
 
-# Whether hafen's last `sync` has named one.
-has_synchronous_replica() { [ -e "$run_files.has-replica" ]; }
+# Whether this is a primary from which a synchronous replica could take over, as hafen has last told `inspect`.
+has_successor() { [ -e "$run_files.has-successor" ]; }
 
 # Usage: print_lag NODE BYTES POSITION. The position is `-` unless the replica has advanced.
 print_lag() { if [[ $2 = 0 || $3 = - ]]; then echo "$1 $2"; else echo "$1 $2 $3"; fi; }
-
-sync_with() {
-    if [ $# = 0 ]; then rm -f "$run_files.has-replica"; else : >"$run_files.has-replica"; fi
-    sync_replicas "$@"
-}
 
 fail_if_data_existed() {
     [[ ! -e $data.created && ! -e $data_marker ]] ||
@@ -232,10 +227,7 @@ request_empty_database() {
 }
 
 wait_for_database() {
-    if is_shutting_down; then
-        rm -f "$run_files.shutdown"
-        kill -QUIT "$(server_pid)" || true
-    fi
+    if is_shutting_down; then abort_shutdown; fi
     has_data || request_empty_database
     wait_until is_ready
 }
@@ -279,7 +271,7 @@ health() {
     fi
     echo "write-fault $fault" >"$run_files.write-fault"
     # Without a successor, a restart would only take the database from its readers too.
-    if has_synchronous_replica; then fail "the primary cannot write: $fault"; fi
+    if has_successor; then fail "the primary cannot write: $fault"; fi
 }
 
 # Prints only what another node would cure. A lock of a backup is no such thing, nor is a refused login.
@@ -301,7 +293,7 @@ find_write_fault() {
 transferred_bytes() {
     local pid
     while read -r pid; do cat "/proc/$pid/io" 2>/dev/null || true; done |
-        awk '/^[rw]char/ { sum += $2 } END { printf "%.0f\n", sum }'
+        awk '/^([rw]char|read_bytes|write_bytes)/ { sum += $2 } END { printf "%.0f\n", sum }'
 }
 
 recovered_bytes() { recovering_pids | transferred_bytes; }
@@ -310,13 +302,15 @@ has_recovered_more_than() { is_ready || [ "$(recovered_bytes)" -gt "$1" ]; }
 
 # hafen asks this before it gives up on a server that is not healthy.
 recovery_advances() {
-    if $promoted && has_synchronous_replica; then return 1; fi
+    if has_successor; then return 1; fi
     [ -n "$(recovering_pids)" ] && ! is_ready &&
         within $RECOVERY_SECONDS has_recovered_more_than $(($(recovered_bytes) + MIN_RECOVERY_MIB * 1024 * 1024))
 }
 
-# Prints lines of the form KEY VALUE. hafen runs this each second, even during a maintenance.
+# Usage: inspect [--has-successor]. Prints lines of the form KEY VALUE. hafen runs this each second, even during a
+# maintenance.
 inspect() {
+    if [ "${1-}" = --has-successor ]; then : >"$run_files.has-successor"; else rm -f "$run_files.has-successor"; fi
     if [ -e "$run_files-events" ]; then
         mv "$run_files-events" "$run_files-events.read"
         cat "$run_files-events.read"
@@ -419,6 +413,8 @@ killed_threads() {
 
 resists_kill() {
     local threads
+    # Otherwise nothing would gain from the fencing that follows.
+    has_successor || return
     threads=$(killed_threads)
     [ -n "$threads" ] && sleep $MAX_STALL_SECONDS && grep -qxFf <(killed_threads) <<<"$threads"
 }
@@ -427,9 +423,8 @@ main() {
     case ${1-} in
     run) become_user "${@:2}" ;;
     supervise | serve | position | inspect | repair) become_user "$@" ;;
-    # A supervisor of hafen 0.4 runs this in a loop.
-    maintain) exec sleep infinity ;;
-    sync) become_user sync_with "${@:2}" ;;
+    maintain) exec sleep 60 ;;
+    sync) become_user sync_replicas "${@:2}" ;;
     recovery-advances) become_user recovery_advances ;;
     in-sync) become_user in_sync ;;
     has-data) become_user print_has_data ;;

@@ -54,6 +54,19 @@ fn a_slow_archive_delays_no_drain_and_gets_all_wal() {
 
 #[test]
 #[ignore = "takes minutes: make db-test"]
+fn an_asynchronous_primary_with_a_slow_shutdown_is_compared_with_its_successor() {
+    let database = Database::generate("postgresql", 3, "n1,n2");
+    database.sh("sed -i 's/port: 5432/synchronous: false/' app/app.yaml").ok();
+    database.add_settings("archive_mode = on\narchive_command = 'sleep 1.2'");
+    let writer = database.deploy();
+    Fault::Switchover.run(&database, &writer, STEP_TIMEOUT).unwrap();
+    let log = database.lab().node("n1").logs();
+    assert!(log.contains("read the replication position") && !log.contains("`position` failed"), "{log}");
+    assert_eq!(writer.lost_rows(), 0);
+}
+
+#[test]
+#[ignore = "takes minutes: make db-test"]
 fn postgresql_fails_over_during_a_bulk_load_and_a_long_report() {
     let database = Database::generate_for_routine();
     let writer = database.deploy();

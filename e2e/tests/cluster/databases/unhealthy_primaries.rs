@@ -50,14 +50,16 @@ fn mariadb_with_a_hung_disk_read_only_or_without_its_data() {
 fn a_primary_without_a_successor_is_only_reported() {
     let database = Database::generate("mariadb-replicated", 3, "n1,n2");
     let writer = database.deploy();
-    database.sh("hafen drain n2 --reason test").ok();
-    writer.wait_for_writes();
-    database.sql("n1", "SET GLOBAL read_only = ON").ok();
-    database.wait_for_status("the primary of app on n1 cannot write: it is read-only");
-    sleep(Duration::from_secs(35));
-    database.sql("n1", "SET GLOBAL read_only = OFF").ok();
-    writer.wait_for_writes();
-    assert_eq!(database.event_count(" Failed "), 0);
+    for command in ["maintenance on --reason test", "maintenance off && hafen drain n2 --reason test"] {
+        database.sh(&format!("hafen {command}")).ok();
+        writer.wait_for_writes();
+        database.sql("n1", "SET GLOBAL read_only = ON").ok();
+        database.wait_for_status("the primary of app on n1 cannot write: it is read-only");
+        sleep(Duration::from_secs(30));
+        database.sql("n1", "SET GLOBAL read_only = OFF").ok();
+        writer.wait_for_writes();
+        assert_eq!(database.event_count(" Failed "), 0);
+    }
 }
 
 #[test]
