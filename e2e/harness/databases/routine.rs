@@ -97,7 +97,7 @@ fn crash_with_slow_recovery(primary: Node<'_>) {
     let script = format!(
         "touch /run/recovery-is-slow
         while [ -e /run/recovery-is-slow ]; do
-            pid=$(pgrep -f '^postgres: .*startup') || continue
+            pid=$(pgrep -f '^postgres: ([^ ]+: )?startup') || continue
             kill -STOP $pid
             for _ in $(seq {RECOVERY_SECONDS}); do [ ! -e /run/recovery-is-slow -o ! -e /proc/$pid ] || sleep 1; done
             kill -CONT $pid
