@@ -50,7 +50,9 @@ fn mariadb_with_a_hung_disk_read_only_or_without_its_data() {
 fn a_primary_without_a_successor_is_only_reported() {
     let database = Database::generate("mariadb-replicated", 3, "n1,n2");
     let writer = database.deploy();
-    for command in ["maintenance on --reason test", "maintenance off && hafen wait --for synced && hafen drain n2 --reason test"] {
+    for command in
+        ["maintenance on --reason test", "maintenance off && hafen wait --for synced && hafen drain n2 --reason test"]
+    {
         database.sh(&format!("hafen {command}")).ok();
         writer.wait_for_writes();
         database.sql("n1", "SET GLOBAL read_only = ON").ok();
