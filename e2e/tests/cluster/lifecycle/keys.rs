@@ -87,7 +87,8 @@ fn the_disk_of_a_replaced_or_removed_node_gets_nothing() {
     remove_node(&mut manifests, "n3");
     cluster.push("n1", &manifests, "").ok();
     wait_for_heartbeat_keys(&cluster, 2);
-    assert!(!cluster.hafen("n1", "status").stdout.contains("n3"));
+    // The warnings about secret files name it until their next comparison.
+    lab.wait_until(WAIT_TIMEOUT, "n3 has left the status", || !cluster.hafen("n1", "status").stdout.contains("n3"));
     boot_from_copy(&cluster, "n3", "successor");
     wait_for_command(&cluster, "n3", "hafen status | grep -q 'accept each other'");
     assert_eq!((cluster.target("n3"), cluster.main_commit("n3")), (old_target.clone(), old_target));
