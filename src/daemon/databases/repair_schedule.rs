@@ -11,7 +11,7 @@ const FAILURES_BEFORE_REPORT: u32 = 5;
 /// A copy loads the primary, and a cause that has come back will probably do so again. So the pauses double.
 const FIRST_PAUSE_AFTER_COPY: Duration = Duration::from_secs(30);
 const MAX_PAUSE_AFTER_COPY: Duration = Duration::from_hours(1);
-/// After this time without a copy, the pauses begin anew.
+/// After this time without a copy, the next pause is the first one again.
 const COPY_MEMORY: Duration = Duration::from_hours(24);
 
 #[derive(Debug, Default)]

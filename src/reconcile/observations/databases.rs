@@ -85,7 +85,8 @@ impl LocalDatabase {
         let report = &mut self.report;
         let is_requested = report.measured_after < requested_at && requested_at <= began;
         if is_requested || is_worth_reporting(report.lag_bytes, lag_bytes, now - self.lag_reported_at) {
-            (report.lag_bytes, report.measured_after) = (lag_bytes, began);
+            report.lag_bytes = lag_bytes;
+            report.measured_after = began;
             self.lag_reported_at = now;
         }
         if report.keeps_up == (lag_bytes == Some(0)) {
