@@ -76,7 +76,7 @@ demo: ## three nodes, one push, one power cut; without root too
 	@./e2e/tools/demo/run.sh
 
 db-test: deps-databases ## a client writes to each database during each fault, and through MINUTES=30 of random ones (ONLY=postgresql; as root, three hours)
-	$(CARGO) test --locked --workspace --test cluster databases::$(ONLY) -- --ignored --skip services:: --nocapture --test-threads=1
+	$(CARGO) test --locked --workspace --test cluster databases::$(ONLY) -- --ignored --skip services:: --skip on_debian_13 --nocapture --test-threads=1
 
 db-vm-test: deps-databases build-release ## power cuts of synchronous databases in virtual machines, which lose their page cache (DB=postgresql, ROUNDS=4; as root, an hour)
 	@for recipe in $(or $(DB),postgresql mariadb-replicated); do ./e2e/vm/databases.sh $$recipe || exit; done
@@ -87,7 +87,8 @@ db-agent-test: deps-databases ## ten power cuts each for Debian's agents of Post
 recipe-test: deps-recipes ## each recipe of `hafen new service` with Debian's service, through a power cut (ONLY=redis; as root, minutes)
 	$(CARGO) test --locked --workspace --test cluster services::recipes::$(ONLY) -- --ignored --nocapture --test-threads=1
 
-DISTRO_TESTS = services::recipes:: databases::mariadb:: databases::faults::galera \
+DISTRO_TESTS = services::recipes:: databases::mariadb:: databases::faults::galera databases::faults::random_postgresql_with_three_nodes \
+  databases::faults::random_mariadb_with_three_nodes databases::replicas::a_logical_slot databases::manual::on_debian_13 \
   balancer::planned:: balancer::failures::power_cuts balancer::failures::a_reload \
   lifecycle::rpm:: services::containers:: routine_of_network_manager guest::drbd_config::
 
@@ -118,8 +119,8 @@ upgrade-test: deps-test ## build the last two releases, and upgrade a cluster of
 
 # No check refuses manifests that cf31b3a has accepted, so the test for that case needs an older release.
 upgrade-test-from-cf31b3a: SKIP = --skip a_deployed_revision_that_a_new_check_refuses
-# 6fec0e7 has no stateless services.
-upgrade-test-from-6fec0e7: SKIP = --skip addresses_are_taken_over
+# 6fec0e7 has no stateless services, and no built-in databases.
+upgrade-test-from-6fec0e7: SKIP = --skip addresses_are_taken_over --skip databases_keep_running
 
 upgrade-test-from-%:
 	rm -rf target/previous-release/source

@@ -11,6 +11,8 @@ PACKAGES=(
     systemd-sysv dbus libpam-systemd procps psmisc kmod iproute2 nftables iputils-ping perl python3 git curl openssl
     ca-certificates resource-agents fence-agents-ipmilan bc haproxy nginx postgresql redis-server mariadb-server
     mariadb-backup slapd ldap-utils chrony bind9 bind9-dnsutils python3-psycopg2 python3-pymysql python3-redis
+    # This one is from Debian 12, as after an upgrade of the system.
+    postgresql-15
     # These stand for RHEL.
     rpm make network-manager podman crun busybox-static drbd-utils
 )
@@ -28,7 +30,8 @@ install_root() {
     [ ! -e "$ROOT" ] || fail "an earlier installation was interrupted; remove $ROOT"
     # The scripts of the packages must not see the processes of this machine.
     unshare --pid --fork --mount-proc mmdebstrap --variant=apt --dpkgopt=force-unsafe-io --include="${PACKAGES[*]}" \
-        trixie "$ROOT"
+        --setup-hook="echo 'deb http://deb.debian.org/debian bookworm main' >\"\$1/etc/apt/sources.list.d/12.list\"" \
+        --aptopt='APT::Default-Release "/^trixie/"' trixie "$ROOT"
     : >"$ROOT/etc/resolv.conf"
     echo '127.0.0.1 localhost' >"$ROOT/etc/hosts"
     touch "$ROOT/$MARKER"
@@ -59,7 +62,7 @@ run-in-namespace)
     change_root
     ip link set lo up
     # The kernel is that of the host, so nothing may set its clock or load modules.
-    exec setpriv --bounding-set -sys_time,-sys_module env -i HOME=/root LANG=C.UTF-8 PATH=/usr/sbin:/usr/bin "${@:2}"
+    exec setpriv --bounding-set -sys_time,-sys_module env -i HOME=/root MINUTES="${MINUTES:-2}" LANG=C.UTF-8 PATH=/usr/sbin:/usr/bin "${@:2}"
     ;;
 *) fail "usage: distro.sh install | run COMMAND..." ;;
 esac

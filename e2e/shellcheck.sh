@@ -20,7 +20,7 @@ join_program() {
 
 rm -rf $GENERATED
 mkdir -p $GENERATED
-join_program postgresql common.sh server.sh postgresql.sh
+join_program postgresql common.sh server.sh postgresql/{start,roles,sync,replica,check}.sh
 join_program mariadb common.sh server.sh mariadb.sh
 join_program redis common.sh redis.sh
 

@@ -66,7 +66,7 @@ pub use fence::{FenceAgentAction, FenceAgentRequest, FenceDeviceResult, FenceRep
 pub use files::FILE_SET_STORE_DIR as FILE_SET_DIRECTORY;
 pub use haproxy::proxy_report;
 pub use health::{HealthCheckResult, MAX_PARALLEL_HEALTH_CHECKS, run as run_health_check};
-pub use runner::{AgentRunner, FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, RepairOutcome, RunnerConfig};
+pub use runner::{AgentRunner, FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, RepairOutcome, RepairScope, RunnerConfig};
 pub use shim::{ShimRequest, ShimResponse, install_shims};
 pub use systemd::{UnitLogEntry, UnitLogError, UnusableUnit};
 pub use watchdog::{Watchdog, WatchdogError};

@@ -14,6 +14,7 @@ use serde_json::Value;
 use std::time::Duration;
 
 pub const ADDRESS: &str = "10.77.0.90";
+const OTHER_ADDRESS: &str = "10.77.0.92";
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// For `psql`.
 pub const CREATE_SHOP: &str = "CREATE ROLE shop LOGIN PASSWORD 'hush'; CREATE DATABASE shop OWNER shop;\n\\c shop\n\
@@ -31,8 +32,12 @@ impl Database {
     /// Writes the recipe, and does not push it. Two nodes are a pair. A fenced node stays off until [`Self::settle`].
     pub fn generate(recipe: &'static str, node_count: usize, replica_nodes: &str) -> Self {
         let prepare = if recipe == "redis" { "systemctl disable --now redis-server" } else { ":" };
-        let database = Self { cluster: with_systemd(node_count, prepare), recipe };
-        let pair = if node_count == 2 { ", pair: {}" } else { "" };
+        Self::generate_in(with_systemd(node_count, prepare), recipe, replica_nodes)
+    }
+
+    pub fn generate_in(cluster: Cluster, recipe: &'static str, replica_nodes: &str) -> Self {
+        let database = Self { cluster, recipe };
+        let pair = if database.lab().nodes().len() == 2 { ", pair: {}" } else { "" };
         let mut documents =
             document("Cluster", "lab", &format!("fencing: {{ action: \"Off\", maxFences: 1000 }}{pair}"));
         documents += &document("FencingDevice", "pdu", "agent: fence_lab");
@@ -72,6 +77,26 @@ impl Database {
             _ => _ = self.sql(&primary, CREATE_SHOP_IN_MARIADB).ok(),
         }
         self.start_writer()
+    }
+
+    /// Adds a MariaDB on n1 and n2 to a deployed PostgreSQL, and starts a client for it.
+    pub fn deploy_mariadb_beside(&self) -> Writer<'_> {
+        let recipe = "mariadb-replicated";
+        self.sh(&format!("hafen new service {recipe} --name other --address {OTHER_ADDRESS}/24 --nodes n1,n2")).ok();
+        self.push();
+        self.settle();
+        self.lab().node("n1").sh(&format!("mariadb -e \"{CREATE_SHOP_IN_MARIADB}\"")).ok();
+        Writer::start(self.lab(), recipe, OTHER_ADDRESS)
+    }
+
+    /// A start may fail only because the primary was lost during its `rejoin`.
+    #[track_caller]
+    pub fn assert_no_unexpected_failed_start(&self) {
+        let lost_primary = ["the primary does not answer", "no primary accepts a login", "connection to server at"];
+        for event in self.sh("hafen events -n 1000").ok().lines() {
+            let is_failed_start = event.contains("start of ") && event.contains(" Failed ");
+            assert!(!is_failed_start || lost_primary.iter().any(|text| event.contains(text)), "{event}");
+        }
     }
 
     pub fn start_writer(&self) -> Writer<'_> {
@@ -163,9 +188,11 @@ impl Database {
         let status = self.cluster.status("n1")?;
         let all = |list: &Value, test: fn(&Value) -> bool| list.as_array().into_iter().flatten().all(test);
         let has_joined = |node: &Value| node["membership"] == "Online";
+        let are_in_sync =
+            |view: &Value| view["replicas"].as_array().into_iter().flatten().all(|it| it["inSync"] == true);
         let is_settled = all(&status["resources"], |row| row["verdict"]["verdict"] == "Keep")
             && all(&status["nodes"], has_joined)
-            && all(&status["replication"][0]["replicas"], |replica| replica["inSync"] == true)
+            && all(&status["replication"], are_in_sync)
             && status["pair"]["alone"].is_null()
             && status["health"] != "NoQuorum";
         if is_settled { self.cluster.node_running("n1", "app-address") } else { None }

@@ -62,7 +62,7 @@ use tokio::sync::{mpsc, watch};
 use zeroize::Zeroizing;
 
 pub use config::{FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, RunnerConfig};
-pub use replication::RepairOutcome;
+pub use replication::{RepairOutcome, RepairScope};
 
 /// Runs agents on this node. It is a handle: cloned values share one runner.
 #[derive(Clone)]

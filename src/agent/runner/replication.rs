@@ -18,6 +18,15 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_secs(7);
 /// `NEEDS_COPY` of the programs.
 const NEEDS_COPY: ExecStatus = ExecStatus::Exited(10);
 
+/// How much a repair may do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RepairScope {
+    /// Only what a replication does by itself, such as connecting after a start.
+    Maintenance,
+    WithoutCopy,
+    WithCopy,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RepairOutcome {
     /// Also if there was nothing to do.
@@ -81,7 +90,7 @@ impl AgentRunner {
         &self,
         resource: &ResourceId,
         database: &Database,
-        may_copy: bool,
+        scope: RepairScope,
         cancelled: impl Future<Output = ()>,
     ) -> RepairOutcome {
         self.wait_for_interrupted_programs().await;
@@ -91,8 +100,10 @@ impl AgentRunner {
             Err(error) => return RepairOutcome::Failed(error.to_string()),
         };
         let mut command = vec![database.launcher(), "repair".to_owned()];
-        if may_copy {
-            command.push("--copy".to_owned());
+        match scope {
+            RepairScope::Maintenance => command.push("--maintenance".to_owned()),
+            RepairScope::WithoutCopy => {}
+            RepairScope::WithCopy => command.push("--copy".to_owned()),
         }
         let program = Program { journal_file: Some(file), ..command::program(&command, REPAIR_TIMEOUT) };
         let result = command::run_until(program, cancelled).await;

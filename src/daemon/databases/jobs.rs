@@ -1,8 +1,8 @@
-//! Inspects each built-in database that runs on this node, and repairs it unless it is in maintenance.
+//! Inspects each built-in database that runs on this node, and repairs it as far as a maintenance allows.
 
 use super::repair_schedule::RepairSchedule;
 use crate::shared::Daemon;
-use hafen_agent::RepairOutcome;
+use hafen_agent::{RepairOutcome, RepairScope};
 use hafen_model::{Database, Epoch, NodeId, ResourceId};
 use hafen_reconcile::NodeEvent;
 use hafen_state::{Feature, State};
@@ -16,7 +16,10 @@ const INSPECTION_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum JobKind {
     Inspect,
-    Repair,
+    /// A maintenance begins another job, and so ends a repair that is under way.
+    Repair {
+        is_in_maintenance: bool,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +42,9 @@ pub(crate) async fn follow_claims(daemon: Arc<Daemon>) {
             let (daemon, resource, token) = (daemon.clone(), job.resource.clone(), CancellationToken::new());
             match job.kind {
                 JobKind::Inspect => tokio::spawn(inspect(daemon, resource, database, token.clone())),
-                JobKind::Repair => tokio::spawn(repair(daemon, resource, database, token.clone())),
+                JobKind::Repair { is_in_maintenance } => {
+                    tokio::spawn(repair(daemon, resource, database, is_in_maintenance, token.clone()))
+                }
             };
             running_jobs.insert(job, token.drop_guard());
         }
@@ -57,8 +62,9 @@ fn jobs_on(state: &State, node: &NodeId) -> BTreeMap<Job, Database> {
         let Some(claim) = state.claim_on(resource, node).filter(|claim| claim.is_running()) else { continue };
         let job = |kind: JobKind| Job { kind, resource: resource.clone(), epoch: claim.epoch };
         jobs.insert(job(JobKind::Inspect), database.clone());
-        if database.is_sql_server() && !state.is_unmanaged_on(resource, node) {
-            jobs.insert(job(JobKind::Repair), database.clone());
+        if database.is_sql_server() {
+            let is_in_maintenance = state.is_unmanaged_on(resource, node);
+            jobs.insert(job(JobKind::Repair { is_in_maintenance }), database.clone());
         }
     }
     jobs
@@ -86,13 +92,25 @@ async fn inspect(daemon: Arc<Daemon>, resource: ResourceId, database: Database, 
     }
 }
 
-async fn repair(daemon: Arc<Daemon>, resource: ResourceId, database: Database, token: CancellationToken) {
+async fn repair(
+    daemon: Arc<Daemon>,
+    resource: ResourceId,
+    database: Database,
+    is_in_maintenance: bool,
+    token: CancellationToken,
+) {
     let report = |fault| _ = daemon.parts.events.send(NodeEvent::RepairFault { resource: resource.clone(), fault });
     let (mut schedule, started_at) = (RepairSchedule::default(), Instant::now());
     report(None);
     while !token.is_cancelled() {
-        let may_copy = schedule.may_copy(started_at.elapsed());
-        let outcome = daemon.runner().repair_database(&resource, &database, may_copy, token.cancelled()).await;
+        let scope = if is_in_maintenance {
+            RepairScope::Maintenance
+        } else if schedule.may_copy(started_at.elapsed()) {
+            RepairScope::WithCopy
+        } else {
+            RepairScope::WithoutCopy
+        };
+        let outcome = daemon.runner().repair_database(&resource, &database, scope, token.cancelled()).await;
         if token.is_cancelled() {
             break;
         }
@@ -100,11 +118,10 @@ async fn repair(daemon: Arc<Daemon>, resource: ResourceId, database: Database, t
             tracing::warn!(%resource, why, "the repair of the replication failed");
         }
         let previous_fault = schedule.fault().cloned();
-        let pause = schedule.record(outcome, may_copy, started_at.elapsed());
+        let pause = schedule.record(outcome, scope == RepairScope::WithCopy, started_at.elapsed());
         if schedule.fault() != previous_fault.as_ref() {
             report(schedule.fault().cloned());
         }
         token.run_until_cancelled(tokio::time::sleep(pause)).await;
     }
-    report(None);
 }

@@ -162,6 +162,7 @@ exec_server() {
     settings_digest >"$run_files.settings"
     finish_start &
     echo $$ >"$run_files.starting"
+    touch "$run_files.has-not-followed"
     exec "${server_command[@]}" --datadir="$data" --socket="$socket" --pid-file="$pid_file" \
         --extra-port="$(extra_port)" --extra-max-connections=20
 }
@@ -451,6 +452,7 @@ CHANGE MASTER TO master_host = '$primary', master_port = $primary_port, master_u
     master_heartbeat_period = 1;
 START SLAVE;
 SQL
+    rm -f "$run_files.has-not-followed"
     lock_out_former_peers
     unlock_role
     within 3 is_replicating || fail "it does not follow $primary: $(replica_status | field Last_IO_Error)"
@@ -512,6 +514,19 @@ inspect_server() {
     print_own_lag "$gtids" "$file" "$offset"
 }
 
+has_own_writes() { ! is_copy_of_primary || ! has_primary_all_of "$(sql 'SELECT @@gtid_binlog_pos')"; }
+
+# What PostgreSQL does by itself, and so also during a maintenance: a primary sends copies, and a replica connects after
+# its start. One that an operator has paused stays paused.
+keep_replicating() {
+    [ -e "$run_files.ready" ] || return 0
+    if ! is_replica 2>/dev/null; then
+        send_requested_copy
+    elif [ -e "$run_files.has-not-followed" ] && primary_answers 2>/dev/null && ! has_own_writes; then
+        follow_primary
+    fi
+}
+
 repair_server() {
     local status cause
     [ -e "$run_files.ready" ] || return 0
@@ -527,7 +542,7 @@ repair_server() {
         return
     fi
     primary_answers 2>/dev/null || return 0
-    if ! is_copy_of_primary || ! has_primary_all_of "$(sql 'SELECT @@gtid_binlog_pos')"; then
+    if has_own_writes; then
         touch "$run_files.keep-data"
         cause=$HAS_DIVERGED
     elif [ "$(field Last_IO_Errno <<<"$status")" = 1236 ]; then

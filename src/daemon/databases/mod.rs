@@ -14,8 +14,15 @@ use std::path::Path;
 
 const COMMON: &str = include_str!("common.sh");
 const SERVER: &str = include_str!("server.sh");
+const POSTGRESQL: &str = concat!(
+    include_str!("postgresql/start.sh"),
+    include_str!("postgresql/roles.sh"),
+    include_str!("postgresql/sync.sh"),
+    include_str!("postgresql/replica.sh"),
+    include_str!("postgresql/check.sh"),
+);
 const PROGRAMS: [(DatabaseEngine, &[&str]); 3] = [
-    (DatabaseEngine::PostgreSQL, &[COMMON, SERVER, include_str!("postgresql.sh")]),
+    (DatabaseEngine::PostgreSQL, &[COMMON, SERVER, POSTGRESQL]),
     (DatabaseEngine::MariaDB, &[COMMON, SERVER, include_str!("mariadb.sh")]),
     (DatabaseEngine::Redis, &[COMMON, include_str!("redis.sh")]),
 ];

@@ -3,8 +3,9 @@
 #
 # The program of the database sets `user`, `stop_signal`, `pid_file` and `run_files` (a prefix), and defines has_data,
 # is_ready, is_replica, primary_answers, runs_on, create_data, copy_data, exec_server, inspect_server, repair_server,
-# write_locally, log_files, recovering_pids, hasten_shutdown, is_shutting_down and must_prepare_shutdown. If those
-# can succeed, it needs abort_shutdown and prepare_shutdown. Root runs its prepare_check and reload_as_root.
+# keep_replicating, write_locally, log_files, recovering_pids, record_settings, hasten_shutdown, is_shutting_down and
+# must_prepare_shutdown. If the last two can succeed, it needs abort_shutdown and prepare_shutdown. Root runs its
+# prepare_check and reload_as_root.
 #
 # A start of the unit deletes `$run_files.*`, and keeps `$run_files-*`.
 
@@ -319,11 +320,12 @@ inspect() {
     if has_data; then inspect_server; fi
 }
 
-# Usage: repair [--copy]
+# Usage: repair [--copy|--maintenance]
 repair() {
     may_copy=false
     [ "${1-}" != --copy ] || may_copy=true
-    if has_data; then repair_server; fi
+    has_data || return 0
+    if [ "${1-}" = --maintenance ]; then keep_replicating; else repair_server; fi
 }
 
 # A supervisor of hafen 0.4 kills no server at once. The trap does, even if that supervisor loses its patience.
@@ -451,6 +453,12 @@ main() {
         ! systemctl is-active -q "$unit" || fail "stop the replica first: hafen drain $node --reason copy"
         become_user copy_again
         ;;
-    *) fail "hafen runs this program; the manual describes copy-again and recover" ;;
+    upgrade)
+        [ "$user" = postgres ] || fail "only PostgreSQL needs this command"
+        ! systemctl is-active -q "$unit" || fail "stop the database first, with \`hafen stop\`"
+        create_directories
+        become_user "$@"
+        ;;
+    *) fail "hafen runs this program; the manual describes copy-again, recover and upgrade" ;;
     esac
 }

@@ -17,6 +17,7 @@ fn survive(database: &Database, writer: &Writer<'_>, fault: Fault) {
     println!("{fault:?}: {outage:.1?}");
     assert!(outage.is_some() || may_wait_for_primary, "no writes during {fault:?}");
     assert_eq!(writer.lost_rows(), 0, "{fault:?}");
+    database.assert_no_unexpected_failed_start();
 }
 
 #[test]
@@ -114,8 +115,13 @@ fn number_from_environment(name: &str) -> Option<u64> {
     Some(std::env::var(name).ok()?.parse().expect("a number"))
 }
 
-/// Unlike the tests above, this also strikes again before the cluster has recovered.
 fn survive_random_faults(recipe: &'static str, node_count: usize) {
+    let database = Database::generate(recipe, node_count, "n1,n2");
+    strike_at_random(&database, &[database.deploy()]);
+}
+
+/// Unlike the tests above, this also strikes again before the cluster has recovered.
+fn strike_at_random(database: &Database, writers: &[Writer<'_>]) {
     let seed = number_from_environment("SEED").unwrap_or(std::process::id().into());
     println!("SEED={seed}");
     let mut hasher = DefaultHasher::new();
@@ -123,8 +129,7 @@ fn survive_random_faults(recipe: &'static str, node_count: usize) {
         seed.hash(&mut hasher);
         hasher.finish() % limit
     };
-    let database = Database::generate(recipe, node_count, "n1,n2");
-    let (lab, writer) = (database.lab(), database.deploy());
+    let lab = database.lab();
     let ends_at = Instant::now() + Duration::from_secs(60 * number_from_environment("MINUTES").unwrap_or(30));
     let mut round_count = 0;
     while Instant::now() < ends_at {
@@ -141,21 +146,24 @@ fn survive_random_faults(recipe: &'static str, node_count: usize) {
             database.sh(&format!("hafen move app-replicas --to {} --no-wait", replica.name()));
             std::thread::sleep(Duration::from_millis(below(2_000)));
         }
-        fault.inject(&database, primary, replica);
+        fault.inject(database, primary, replica);
         for _ in 0..below(3) {
             std::thread::sleep(Duration::from_millis(below(6_000)));
-            let victim = lab.nodes()[below(node_count as u64) as usize];
+            let victim = lab.nodes()[below(lab.nodes().len() as u64) as usize];
             victim.set_power(!victim.is_on());
         }
-        writer.writes_within(Duration::from_secs(below(12)));
+        writers[0].writes_within(Duration::from_secs(below(12)));
         repair(lab);
         database.settle();
-        writer.wait_for_writes();
-        assert_eq!(writer.lost_rows(), 0, "{fault:?}");
-        database.sh("hafen cleanup app-replicas");
+        for writer in writers {
+            writer.wait_for_writes();
+            assert_eq!(writer.lost_rows(), 0, "{fault:?}");
+        }
+        database.assert_no_unexpected_failed_start();
+        database.sh("hafen cleanup");
         round_count += 1;
     }
-    println!("{round_count} rounds, {} acknowledged rows, none lost", writer.count());
+    println!("{round_count} rounds, {} acknowledged rows, none lost", writers[0].count());
 }
 
 #[test]
@@ -180,4 +188,11 @@ fn random_mariadb_with_three_nodes() {
 #[ignore = "takes minutes: make db-test"]
 fn random_mariadb_as_a_pair() {
     survive_random_faults("mariadb-replicated", 2);
+}
+
+#[test]
+#[ignore = "takes minutes: make db-test"]
+fn random_three_replicas_beside_another_database() {
+    let database = Database::generate("postgresql", 3, "n1,n2,n3");
+    strike_at_random(&database, &[database.deploy(), database.deploy_mariadb_beside()]);
 }

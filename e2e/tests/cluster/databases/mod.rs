@@ -2,6 +2,7 @@
 
 mod faults;
 mod histories;
+mod manual;
 mod mariadb;
 mod peers;
 mod postgresql;

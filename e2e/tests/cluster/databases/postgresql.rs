@@ -1,6 +1,6 @@
 //! What an administrator of PostgreSQL expects, beyond a failover.
 
-use hafen_harness::checks::{assert_contains, assert_refused, wait_for_command};
+use hafen_harness::checks::{assert_refused, wait_for_command};
 use hafen_harness::databases::faults::{cut_replication, restore_replication};
 use hafen_harness::databases::{ADDRESS, CREATE_SHOP, Database, Fault, ReplicatedDatabase, STEP_TIMEOUT};
 use std::time::Duration;
@@ -184,43 +184,4 @@ fn an_adoption_names_what_it_would_lose() {
     assert!(database.switch_over("n1", "n2"));
     let query = "-Atc 'TABLE staging' -c 'SHOW max_connections'";
     assert_eq!(on_n1(&format!("psql 'postgresql://shop:hush@{ADDRESS}?sslmode=require' {query}")), "7\n200");
-}
-
-/// The code blocks of the section on backups in the manual.
-fn backup_steps() -> Vec<String> {
-    let (_, section) = include_str!("../../../../docs/databases.md").split_once("## Backups").unwrap();
-    let blocks = section.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1);
-    blocks.map(|block| block.replace("orders", "app").replace("/srv/backup", "/srv/shared/backup")).collect()
-}
-
-/// Runs lines of the form `NODE# COMMAND`.
-fn follow_manual(database: &Database, lines: &str) {
-    for (node, command) in lines.lines().map(|line| line.split_once("# ").unwrap()) {
-        database.lab().node(node).sh_for(command, STEP_TIMEOUT).ok();
-    }
-}
-
-#[test]
-#[ignore = "takes minutes: make db-test"]
-fn a_backup_from_before_a_failover_is_restored_with_the_rows_after_it() {
-    let (database, steps) = (generate(), backup_steps());
-    database.sh("install -d -o postgres /srv/shared/backup").ok();
-    database.write_file("app/backup.yaml", &steps[0]);
-    database.add_settings(&steps[1]);
-    let writer = database.deploy();
-    follow_manual(&database, &steps[2]);
-    Fault::PrimaryPowerCut.run(&database, &writer, STEP_TIMEOUT).unwrap();
-    assert_eq!(database.settle(), "n2");
-
-    database
-        .sql(
-            "n2",
-            "\\c shop\nBEGIN; LOCK orders; SELECT pg_create_restore_point('before-upgrade'); DROP TABLE orders; COMMIT",
-        )
-        .ok();
-    follow_manual(&database, &steps[3]);
-    writer.wait_for_writes();
-    Fault::Switchover.run(&database, &writer, STEP_TIMEOUT).unwrap();
-    assert_eq!(writer.lost_rows(), 0);
-    assert_contains(&database.sh("ls /var/lib/postgresql").ok(), "app.before-");
 }

@@ -104,9 +104,11 @@ fn a_replica_is_left_alone_in_a_maintenance_and_not_copied_without_end() {
     database.sql("n1", "DROP TABLE shop.customers").ok();
     sleep(Duration::from_secs(8));
     database.sql("n2", "SELECT * FROM shop.customers").ok();
+    database.lab().node("n2").sh("systemctl restart mariadb-app").ok();
+    wait_for_command(&database.cluster, "n2", "mariadb-app in-sync");
+    assert!(!database.sql("n2", "SELECT * FROM shop.customers").success());
     database.sh("hafen maintenance off --resource app-replicas").ok();
     database.settle();
-    assert!(!database.sql("n2", "SELECT * FROM shop.customers").success());
 
     // No copy has the rows of such a table.
     database.sql("n1", "CREATE TABLE shop.counters ENGINE = MEMORY SELECT 1 AS n").ok();

@@ -2,6 +2,7 @@
 
 use hafen_harness::checks::{assert_contains, assert_refused, event_count, join_count, wait_for_command, was_fenced};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
+use hafen_harness::databases::{Database, ReplicatedDatabase};
 use hafen_harness::manifests::{Manifests, document, dummy, edit, quickstart};
 use hafen_harness::paths::{hafen_binary, repository_path};
 use hafen_harness::units::install_hafen_units;
@@ -219,4 +220,49 @@ fn a_deployed_revision_that_a_new_check_refuses_keeps_running() {
     edit(&mut with_copy, "other.yaml", "/run/d0", "/run/copy");
     cluster.push_and_settle(&with_copy);
     wait_for_command(&cluster, "n1", "! { hafen status; :; } | grep -q HA0613");
+}
+
+#[test]
+#[ignore = "needs the previous release: make upgrade-test"]
+fn databases_keep_running_through_an_upgrade_and_a_downgrade() {
+    let (old, new) = (previous_program(), hafen_binary().expect("it was built"));
+    let cluster = Cluster::with_systemd(3, |lab| {
+        lab.install(&old);
+        install_hafen_units(lab);
+    });
+    let database = Database::generate_in(cluster, "postgresql", "n1,n2");
+    let (cluster, writers) = (&database.cluster, [database.deploy(), database.deploy_mariadb_beside()]);
+    let install = |nodes: &[&str], program: &Path| {
+        let print_servers = "head -qn1 /var/lib/postgresql/app/postmaster.pid /run/mysqld/mariadb-other.pid";
+        let servers = || ["n1", "n2"].map(|node| cluster.lab.node(node).sh(print_servers).ok());
+        let previous_servers = servers();
+        for node in nodes {
+            restart_into(cluster, node, program);
+        }
+        database.settle();
+        assert_eq!(servers(), previous_servers);
+    };
+    let move_both = |node: &str| {
+        database.sh(&format!("hafen move app-replicas --to {node} && hafen move other-replicas --to {node}")).ok();
+        database.settle();
+        for writer in &writers {
+            writer.wait_for_writes();
+            assert_eq!(writer.lost_rows(), 0);
+        }
+    };
+    install(&["n1"], &new);
+    move_both("n2");
+    move_both("n1");
+    // From here on, n1 has supervisors of the new release.
+    database.restart_replica("n2");
+    database.settle();
+    database.restart_replica("n1");
+    database.settle();
+    install(&["n1"], &old);
+    move_both("n1");
+    install(&NODES, &new);
+    cluster.hafen("n1", "upgrade --finish").ok();
+    install(&[], &new);
+    move_both("n2");
+    assert_eq!(database.event_count(" Failed "), 0);
 }
