@@ -59,11 +59,15 @@ fn jobs_on(state: &State, node: &NodeId) -> BTreeMap<Job, Database> {
     let Some(spec) = state.spec() else { return jobs };
     for resource in state.primaries.keys() {
         let Some(database) = spec.files.database(resource) else { continue };
-        let Some(claim) = state.claim_on(resource, node).filter(|claim| claim.is_running()) else { continue };
+        let Some(claim) = state.claim_on(resource, node) else { continue };
+        let is_in_maintenance = state.is_unmanaged_on(resource, node);
+        // A server that an operator restarts has a failed claim until the maintenance ends.
+        if !claim.is_running() && !is_in_maintenance {
+            continue;
+        }
         let job = |kind: JobKind| Job { kind, resource: resource.clone(), epoch: claim.epoch };
         jobs.insert(job(JobKind::Inspect), database.clone());
         if database.is_sql_server() {
-            let is_in_maintenance = state.is_unmanaged_on(resource, node);
             jobs.insert(job(JobKind::Repair { is_in_maintenance }), database.clone());
         }
     }

@@ -59,7 +59,8 @@ fn a_minor_upgrade_has_one_switchover() {
     // A cluster with untested fencing is not healthy.
     database.sh("git add cluster.yaml && git commit -qm cluster && git push cluster main").ok();
     for (node, other_node) in [("n1", "n2"), ("n2", "n1"), ("n3", "n1")] {
-        let command = format!("hafen drain {node} --reason test && hafen fence test {node} && hafen undrain {node}");
+        let command =
+            format!("hafen drain {node} --reason test && hafen fence test {node} --yes && hafen undrain {node}");
         database.lab().node(other_node).sh_for(&command, STEP_TIMEOUT).ok();
         write_file(database.lab().node(node), "/usr/local/bin/apt-get", APT_GET);
         database.lab().node(node).sh("chmod +x /usr/local/bin/apt-get").ok();
@@ -114,7 +115,8 @@ fn galera_starts_without_a_node_that_never_returns() {
     assert!(!writer.writes_within(Duration::from_secs(20)));
 
     let steps = code_blocks(UPGRADES, "## A Galera");
-    follow_manual(&database, &steps[0]);
+    // There is no terminal to answer the question.
+    follow_manual(&database, &steps[0].replace("confirm", "confirm --yes"));
     let mut manifest = database.sh("cat app/app.yaml").ok();
     for change in Vec::from_iter(steps[1].lines()).chunks(2) {
         assert_contains(&manifest, &change[0][1..]);
