@@ -130,7 +130,7 @@ pub use overrides::{
 pub use previous_names::*;
 pub use refusal::Refusal;
 pub use restarts::Restart;
-pub use service_condition::{BalancerFaults, DownCause, ServiceCondition, UnusableCause};
+pub use service_condition::{BalancerFaults, DownCause, REPLICA_CATCH_UP_MS, ServiceCondition, UnusableCause};
 pub use sessions::{Session, SessionChange, Sessions};
 pub use storage::document::{StateDocument, StateDocumentError};
 pub use storage::export::ExportedTarget;

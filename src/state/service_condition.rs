@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// After a start or a change of roles, a replica may need this long to catch up.
-const REPLICA_CATCH_UP_MS: u64 = 15_000;
+pub const REPLICA_CATCH_UP_MS: u64 = 15_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServiceCondition {

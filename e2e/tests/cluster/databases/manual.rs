@@ -1,7 +1,8 @@
 //! Follows the procedures of the manual, as they are printed.
 
-use hafen_harness::checks::{assert_contains, assert_refused};
+use hafen_harness::checks::{assert_contains, assert_refused, wait_for_membership};
 use hafen_harness::databases::{Database, Fault, ReplicatedDatabase, STEP_TIMEOUT};
+use hafen_harness::lab::{Node, PduMode};
 use hafen_harness::units::write_file;
 use std::time::{Duration, Instant};
 
@@ -59,9 +60,11 @@ fn a_minor_upgrade_has_one_switchover() {
     // A cluster with untested fencing is not healthy.
     database.sh("git add cluster.yaml && git commit -qm cluster && git push cluster main").ok();
     for (node, other_node) in [("n1", "n2"), ("n2", "n1"), ("n3", "n1")] {
-        let command =
-            format!("hafen drain {node} --reason test && hafen fence test {node} --yes && hafen undrain {node}");
-        database.lab().node(other_node).sh_for(&command, STEP_TIMEOUT).ok();
+        let run = |command: &str| database.lab().node(other_node).sh_for(command, STEP_TIMEOUT).ok();
+        run(&format!("hafen drain {node} --reason test && hafen fence test {node} --yes"));
+        database.lab().node(node).on();
+        wait_for_membership(&database.cluster, other_node, node, "Online");
+        run(&format!("hafen undrain {node}"));
         write_file(database.lab().node(node), "/usr/local/bin/apt-get", APT_GET);
         database.lab().node(node).sh("chmod +x /usr/local/bin/apt-get").ok();
     }
@@ -108,15 +111,19 @@ fn on_debian_13_a_major_upgrade_keeps_the_rows() {
 fn galera_starts_without_a_node_that_never_returns() {
     let database = Database::generate("galera", 3, "n1,n2,n3");
     let (lab, writer) = (database.lab(), database.deploy());
-    database.sh("hafen stop app-servers --reason test").ok();
-    lab.node("n3").off();
-    database.wait_for_status("n3 was fenced");
-    database.sh("hafen start app-servers --no-wait").ok();
-    assert!(!writer.writes_within(Duration::from_secs(20)));
+    lab.set_pdu("pdu-a", PduMode::Fails);
+    // All three stand still at once, so that none of them knows itself to be the last.
+    lab.nodes().iter().for_each(Node::freeze);
+    lab.nodes().iter().for_each(Node::off);
+    for node in ["n1", "n2"] {
+        lab.node(node).on();
+    }
+    database.wait_for_status("hafen fence confirm n3");
 
     let steps = code_blocks(UPGRADES, "## A Galera");
     // There is no terminal to answer the question.
     follow_manual(&database, &steps[0].replace("confirm", "confirm --yes"));
+    assert!(!writer.writes_within(Duration::from_secs(5)));
     let mut manifest = database.sh("cat app/app.yaml").ok();
     for change in Vec::from_iter(steps[1].lines()).chunks(2) {
         assert_contains(&manifest, &change[0][1..]);
@@ -124,6 +131,7 @@ fn galera_starts_without_a_node_that_never_returns() {
     }
     database.write_file("app/app.yaml", &manifest);
     database.try_push().ok();
+    follow_manual(&database, &steps[2].replace("stock", "app"));
     writer.wait_for_writes();
     assert_eq!(writer.lost_rows(), 0);
 }

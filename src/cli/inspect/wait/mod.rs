@@ -16,6 +16,7 @@ use commit::AwaitedCommit;
 use hafen_api::client::ClientError;
 use hafen_api::endpoints;
 use hafen_api::types::{AttemptOutcome, Health, MembershipView, ProblemView, StatusView, TrialView, Verdict};
+use hafen_state::REPLICA_CATCH_UP_MS;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -147,6 +148,22 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
     }
 }
 
+/// Such a replica is no problem yet, but the next drain of a script would be refused.
+fn describe_replica_catching_up(status: &StatusView) -> Option<String> {
+    for view in status.replication.iter().filter(|view| view.primary.is_some()) {
+        let rows = Vec::from_iter(status.resources.iter().filter(|row| row.resource() == view.resource));
+        let changed_ms = rows.iter().filter_map(|row| row.since_ms).max().unwrap_or(0);
+        for replica in view.replicas.iter().filter(|replica| !replica.in_sync) {
+            if status.now_ms < changed_ms + REPLICA_CATCH_UP_MS
+                && rows.iter().any(|row| row.is_active_on(&replica.node))
+            {
+                return Some(format!("replica {} on {} is not in sync yet", view.resource, replica.node));
+            }
+        }
+    }
+    None
+}
+
 /// A pipeline asks whether its commit is good, which it can be while a node is off.
 fn default_conditions(status: &StatusView, awaits_commit: bool, is_remote: bool) -> Vec<WaitCondition> {
     let mut conditions = vec![WaitCondition::Synced];
@@ -254,7 +271,7 @@ impl WaitCondition {
     fn why_unmet(self, status: &StatusView) -> Option<String> {
         match self {
             Self::Synced => describe_node_without_heartbeats(status).or_else(|| describe_pending_changes(status)),
-            Self::Healthy if status.health == Health::Healthy => None,
+            Self::Healthy if status.health == Health::Healthy => describe_replica_catching_up(status),
             Self::Healthy => Some(status.summary.clone()),
             Self::Confirmed => match status.rollout.trial {
                 TrialView::Off | TrialView::Passed => None,
