@@ -18,8 +18,8 @@ use tokio::sync::Semaphore;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The timeout of a check may be longer than `stable`, so a check that hangs is a symptom before it has failed.
-const MIN_CHECK_DEADLINE: Duration = Duration::from_secs(5);
+/// A check that hangs is a symptom before it has failed, because `stable` may end before its timeout.
+const MIN_CHECK_DEADLINE: Duration = Duration::from_secs(1);
 
 struct Watcher {
     daemon: Arc<Daemon>,

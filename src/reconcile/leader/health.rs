@@ -262,7 +262,7 @@ fn problem_in_condition(
             ("it has no primary".to_owned(), has_lost_node_since_commit(spec, state, name))
         }
         ServiceCondition::Unusable(cause @ UnusableCause::LinkDown) => {
-            (format!("it {cause}"), !state.is_affected_by(spec, name))
+            (format!("it {cause}"), !state.may_commit_have_moved(spec, name))
         }
         ServiceCondition::Unusable(cause @ (UnusableCause::WritesBlocked | UnusableCause::ReplicasCatchingUp)) => {
             (format!("it {cause}"), has_lost_node_since_commit(spec, state, name))

@@ -11,7 +11,7 @@ use super::health::{ClusterHealth, Problems, has_turn_in_verification};
 use super::trial_deadline::DeadlinePause;
 use crate::context::Context;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ConfirmedBy, LogIndex, ResourceId, Revision, Spec};
+use hafen_model::{ConfirmedBy, LogIndex, OpName, ResourceId, Revision, Spec};
 use hafen_plan::{self as plan, TargetProposal, WaivedChecks};
 use hafen_state::deploy::changed_fields::with_changed_fields;
 use hafen_state::deploy::rollout::{Trial, reason_with_failure};
@@ -22,6 +22,8 @@ use std::time::Duration;
 
 /// The maximum number of problems in the message about a failed trial. `hafen status` shows the others.
 const MAX_PROBLEMS_SHOWN: usize = 3;
+/// For a monitor to run, and for its report to reach the log.
+const MONITOR_MARGIN: Duration = Duration::from_secs(3);
 
 /// What the leader remembers about the trial of a commit. This is not in the log, so a new leader starts from scratch.
 #[derive(Debug, Clone, Default)]
@@ -106,8 +108,10 @@ impl TrialTracker {
 
         let confirmation = state.spec()?.cluster.confirmation?;
         self.pause.record(&problems, confirmation, cx.now);
-        let is_stable =
-            self.healthy_period.is_some_and(|period| cx.now >= period.started_at + confirmation.healthy_duration);
+        let is_stable = self.healthy_period.is_some_and(|period| {
+            let duration = cx.elapsed(period.started_at);
+            duration >= confirmation.healthy_duration && duration >= time_to_monitor_recovered_services(state)
+        });
         let is_confirmed_by_health = match trial {
             Trial::On { by: confirmed_by, .. } => *confirmed_by == ConfirmedBy::Health,
             Trial::Failed { .. } => confirmation.by == ConfirmedBy::Health,
@@ -183,6 +187,23 @@ impl TrialTracker {
             }
         }
     }
+}
+
+/// A service that was restarted after a failure looks healthy until its next monitor, which may find the same again.
+fn time_to_monitor_recovered_services(state: &State) -> Duration {
+    let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return Duration::ZERO };
+    let mut longest_time = Duration::ZERO;
+    for (key, record) in &state.history {
+        let name = &key.instance.resource;
+        if record.fail_count > 0
+            && record.last_failure_ms >= target.accepted_ms
+            && let Some(monitor) =
+                spec.resources.get(name).and_then(|resource| resource.operations.get(&OpName::Monitor))
+        {
+            longest_time = longest_time.max(monitor.interval.saturating_add(MONITOR_MARGIN));
+        }
+    }
+    longest_time
 }
 
 fn is_update_paused_by_maintenance(state: &State, resource: &ResourceId) -> bool {

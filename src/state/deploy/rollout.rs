@@ -361,11 +361,19 @@ impl State {
     pub fn is_affected_by(&self, spec: &Spec, resource: &ResourceId) -> bool {
         let Some(last_good) = self.last_good_spec() else { return false };
         let dependencies = Dependencies::of(spec);
+        let mut tied =
+            dependencies.prerequisites_of(resource).into_iter().chain(dependencies.dependants_of([resource]));
+        tied.any(|name| !spec.runs_resource_identically(last_good, name)) || self.may_commit_have_moved(spec, resource)
+    }
+
+    /// Whether `spec` may have put this resource on another node or interface than the last good one did.
+    pub fn may_commit_have_moved(&self, spec: &Spec, resource: &ResourceId) -> bool {
+        let Some(last_good) = self.last_good_spec() else { return false };
+        let dependencies = Dependencies::of(spec);
         let tied = dependencies.prerequisites_of(resource).into_iter().chain(dependencies.dependants_of([resource]));
-        tied.chain([resource]).any(|name| {
-            !spec.runs_resource_identically(last_good, name)
-                || locations_of(spec, name) != locations_of(last_good, name)
-        }) || dependencies.prerequisites_of(resource) != Dependencies::of(last_good).prerequisites_of(resource)
+        !spec.runs_resource_identically(last_good, resource)
+            || tied.chain([resource]).any(|name| locations_of(spec, name) != locations_of(last_good, name))
+            || dependencies.prerequisites_of(resource) != Dependencies::of(last_good).prerequisites_of(resource)
     }
 
     /// Whether the last good target has this service, also under another name.

@@ -2,6 +2,7 @@
 
 use hafen_harness::checks::{assert_contains, wait_for_command};
 use hafen_harness::cluster::{Cluster, with_systemd};
+use hafen_harness::lab::{Cable, Link};
 use hafen_harness::manifests::{Manifests, base_manifests, document, dummy, edit};
 
 fn manifests_with(cluster_spec: &str, documents: &[String]) -> Manifests {
@@ -187,4 +188,49 @@ fn a_service_that_runs_and_does_not_work_is_quoted() {
     wait_for_status("Output: waiting for a lock");
     cluster.push("n1", &service("Type=notify", "true"), "").ok();
     wait_for_status("has not told systemd that it is ready");
+}
+
+#[test]
+fn a_version_that_hangs_after_half_of_stable_is_not_confirmed() {
+    let hang = r#"test -z "$(find /run -maxdepth 1 -name two ! -newermt "5 seconds ago")" || sleep 60"#;
+    let health = format!("  health: {{ command: [sh, -c, '{hang}'] }}\n");
+    let service = |state: &str| manifests_with("confirmation: { deadline: 12s }", &[dummy("d0", state, &health)]);
+    let cluster = Cluster::with(1, &service("/run/one"));
+    cluster.settle();
+    cluster.hafen("n1", "confirm").ok();
+    cluster.push("n1", &service("/run/two"), "").ok();
+    wait_for_command(&cluster, "n1", "hafen events -n 100 | grep -q 'rolled back'");
+}
+
+#[test]
+fn a_service_that_has_failed_since_the_commit_must_pass_a_monitor() {
+    let service = |state: &str| {
+        let monitor = "  operations: { monitor: { interval: 12s } }\n";
+        manifests_with("confirmation: { deadline: 5m, stable: 1s }", &[dummy("d0", state, monitor)])
+    };
+    let cluster = Cluster::with(1, &service("/run/one"));
+    cluster.hafen("n1", "wait --for confirmed").ok();
+    cluster.push("n1", &service("/run/later/two"), "").ok();
+    wait_for_command(&cluster, "n1", "hafen events -n 100 | grep -q 'start of d0 on n1 failed' && mkdir /run/later");
+    wait_for_command(&cluster, "n1", "hafen status | grep -q 'd0 .*Started'");
+    assert!(!cluster.hafen("n1", "wait --for confirmed --timeout 6s").success());
+    cluster.hafen("n1", "wait --for confirmed").ok();
+}
+
+#[test]
+fn a_pulled_cable_rolls_no_good_commit_back() {
+    let service = |state: &str| {
+        let service = dummy("d0", state, "  nodes: [n2]\n  address: 10.77.0.80/24\n");
+        manifests_with("confirmation: { deadline: 12s }", &[service])
+    };
+    let cluster = Cluster::with(3, &service("/run/one"));
+    cluster.settle();
+    cluster.hafen("n3", "confirm").ok();
+    cluster.push("n3", &service("/run/two"), "").ok();
+    wait_for_command(&cluster, "n2", "test -e /run/two");
+    cluster.lab.node("n2").set_cable(Link::Eth0, Cable::Pulled);
+    assert!(!cluster.hafen("n3", "wait --for confirmed --timeout 20s").success());
+    cluster.lab.node("n2").set_cable(Link::Eth0, Cable::Plugged);
+    wait_until_confirmed(&cluster);
+    assert!(!cluster.events("n3").contains("rolled back"), "{}", cluster.events("n3"));
 }
