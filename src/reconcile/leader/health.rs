@@ -250,6 +250,10 @@ fn problem_in_condition(
         ServiceCondition::Serving if state.is_check_failing_wherever_it_runs(name) => {
             ("it fails its health check".to_owned(), false)
         }
+        // A replica without a node has no verdict, so nothing else shows this between two attempts.
+        ServiceCondition::Down(DownCause::NotRunning) if has_clone_failed_since_commit(spec, state, name) => {
+            return Some(Problem::OfCommit("no instance of it runs".to_owned()));
+        }
         // The verdicts say why a resource does not run.
         ServiceCondition::Serving | ServiceCondition::Down(DownCause::TargetRole | DownCause::NotRunning) => {
             return None;
@@ -278,6 +282,15 @@ fn problem_in_condition(
         return None;
     }
     Some(if has_other_cause { Problem::NotYet } else { Problem::OfCommit(text) })
+}
+
+/// False if an operator has acted since, and so may be why it is down.
+fn has_clone_failed_since_commit(spec: &Spec, state: &State, name: &ResourceId) -> bool {
+    let (Some(target), Some((_, failure))) = (&state.target, state.last_failure(name, None)) else { return false };
+    spec.clone_of(name).is_some()
+        && spec.resources[name].managed
+        && failure.last_failure_ms >= target.accepted_ms
+        && state.overrides.values().all(|entry| entry.since_ms < failure.last_failure_ms)
 }
 
 /// No other instance can be promoted then, with or without a rollback.

@@ -234,3 +234,22 @@ fn a_pulled_cable_rolls_no_good_commit_back() {
     wait_until_confirmed(&cluster);
     assert!(!cluster.events("n3").contains("rolled back"), "{}", cluster.events("n3"));
 }
+
+#[test]
+fn no_commit_is_confirmed_between_two_failed_starts_of_a_clone() {
+    let services = |state: &str| {
+        let api = dummy("api", "/run/api/state", "  operations: { monitor: { interval: 1s } }\n");
+        let documents = [api, document("Clone", "apis", "resource: api"), dummy("d0", state, "")];
+        manifests_with("confirmation: { deadline: 5m, stable: 4s }", &documents)
+    };
+    let cluster = Cluster::with(1, &base_manifests());
+    let n1 = cluster.lab.node("n1");
+    n1.sh("mkdir /run/api").ok();
+    cluster.push("n1", &services("/run/one"), "").ok();
+    cluster.hafen("n1", "wait --for confirmed").ok();
+    let count_confirmations = || cluster.events("n1").matches("is confirmed").count();
+    let previous_count = count_confirmations();
+    cluster.push("n1", &services("/run/two"), "").ok();
+    n1.sh("rm -r /run/api; sleep 25").ok();
+    assert_eq!(count_confirmations(), previous_count);
+}
