@@ -239,7 +239,7 @@ fn a_pulled_cable_rolls_no_good_commit_back() {
 fn no_commit_is_confirmed_between_two_failed_starts_of_a_clone() {
     let services = |state: &str| {
         let api = dummy("api", "/run/api/state", "  operations: { monitor: { interval: 1s } }\n");
-        let documents = [api, document("Clone", "apis", "resource: api"), dummy("d0", state, "")];
+        let documents = [api, dummy("d0", state, ""), document("Clone", "apis", "resource: api")];
         manifests_with("confirmation: { deadline: 5m, stable: 4s }", &documents)
     };
     let cluster = Cluster::with(1, &base_manifests());
