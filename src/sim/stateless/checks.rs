@@ -24,16 +24,21 @@ impl Sim {
             let resource = &key.instance.resource;
             let is_stateless = spec.stateless.contains(resource) || !spec.resources.contains_key(resource);
             if is_expiry && is_stateless && !state_before.is_unmanaged_on(resource, node) {
-                let machine = &mut self.hosts[host];
-                if let Some(service) = machine.services.get_mut(&service_id) {
-                    service.is_ignored_by_checkers |=
-                        service.expires_at_ms.is_some() && machine.machine_paused_until_ms > self.now_ms;
-                }
+                self.allow_address_of_paused_machine(host, &service_id);
                 self.checker.record_service_death(host, &service_id);
                 self.checker.services_with_expired_lease.insert((host, service_id));
             } else if matches!(command, Command::Release { key: released, .. } if released == key) {
                 self.checker.services_with_expired_lease.remove(&(host, service_id));
             }
+        }
+    }
+
+    /// Its clock stands still, and so does the lifetime of the address.
+    fn allow_address_of_paused_machine(&mut self, host: usize, service_id: &ServiceId) {
+        let machine = &mut self.hosts[host];
+        if let Some(service) = machine.services.get_mut(service_id) {
+            service.is_ignored_by_checkers |=
+                service.expires_at_ms.is_some() && machine.machine_paused_until_ms > self.now_ms;
         }
     }
 
@@ -63,6 +68,7 @@ impl Sim {
             let resource = &key.instance.resource;
             if spec.stateless.contains(resource) && !state.is_unmanaged_on(resource, &key.node) {
                 let (host, service_id) = (self.host_index(&key.node), instance_service_id(&key.instance, definition));
+                self.allow_address_of_paused_machine(host, &service_id);
                 if definition.resource.floating_address().is_none() && !self.has_lost_lease_of(host, &service_id) {
                     self.checker.record_service_death(host, &service_id);
                     self.checker.services_with_expired_lease.insert((host, service_id));
