@@ -69,7 +69,9 @@ impl Sim {
             if spec.stateless.contains(resource) && !state.is_unmanaged_on(resource, &key.node) {
                 let (host, service_id) = (self.host_index(&key.node), instance_service_id(&key.instance, definition));
                 self.allow_address_of_paused_machine(host, &service_id);
-                if definition.resource.floating_address().is_none() && !self.has_lost_lease_of(host, &service_id) {
+                // An address without a lifetime keeps its claim.
+                let has_expired = definition.resource.floating_address().is_none() || !state.claims.contains_key(key);
+                if has_expired && !self.has_lost_lease_of(host, &service_id) {
                     self.checker.record_service_death(host, &service_id);
                     self.checker.services_with_expired_lease.insert((host, service_id));
                 }
