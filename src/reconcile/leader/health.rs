@@ -241,6 +241,10 @@ fn problem_in_condition(
     if *condition == ServiceCondition::Unusable(UnusableCause::CheckFailsEverywhere) {
         return Some(Problem::OfCommit("its health check fails on all nodes".to_owned()));
     }
+    // At any feature level, a version that has not run yet is not good.
+    if matches!(condition, ServiceCondition::Down(DownCause::NodeLost(_))) && state.would_rollback_restore(name) {
+        return Some(Problem::NotYet);
+    }
     // Below this level, the log does not know which services clients could not use before the commit.
     if !state.has(Feature::TrialsAskClients) {
         return None;
