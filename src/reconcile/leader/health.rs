@@ -255,8 +255,8 @@ fn problem_in_condition(
             ("it fails its health check".to_owned(), false)
         }
         // A replica without a node has no verdict, so nothing else shows this between two attempts.
-        ServiceCondition::Down(DownCause::NotRunning) if has_clone_failed_since_commit(spec, state, name) => {
-            return Some(Problem::OfCommit("no instance of it runs".to_owned()));
+        ServiceCondition::Down(DownCause::NotRunning) if spec.clone_of(name).is_some() => {
+            return problem_of_failed_clone(spec, state, name);
         }
         // The verdicts say why a resource does not run.
         ServiceCondition::Serving | ServiceCondition::Down(DownCause::TargetRole | DownCause::NotRunning) => {
@@ -288,13 +288,16 @@ fn problem_in_condition(
     Some(if has_other_cause { Problem::NotYet } else { Problem::OfCommit(text) })
 }
 
-/// False if an operator has acted since, and so may be why it is down.
-fn has_clone_failed_since_commit(spec: &Spec, state: &State, name: &ResourceId) -> bool {
-    let (Some(target), Some((_, failure))) = (&state.target, state.last_failure(name, None)) else { return false };
-    spec.clone_of(name).is_some()
-        && spec.resources[name].managed
-        && failure.last_failure_ms >= target.accepted_ms
-        && state.overrides.values().all(|entry| entry.since_ms < failure.last_failure_ms)
+fn problem_of_failed_clone(spec: &Spec, state: &State, name: &ResourceId) -> Option<Problem> {
+    let (_, failure) = state.last_failure(name, None)?;
+    if !spec.resources[name].managed || !state.has_failed_since_commit(failure) {
+        return None;
+    }
+    // What an operator has done since may be why it stays down.
+    if state.overrides.values().any(|entry| entry.since_ms >= failure.last_failure_ms) {
+        return Some(Problem::NotYet);
+    }
+    Some(Problem::OfCommit("no instance of it runs".to_owned()))
 }
 
 /// No other instance can be promoted then, with or without a rollback.

@@ -191,12 +191,11 @@ impl TrialTracker {
 
 /// A service that was restarted after a failure looks healthy until its next monitor, which may find the same again.
 fn time_to_monitor_recovered_services(state: &State) -> Duration {
-    let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return Duration::ZERO };
+    let Some(spec) = state.spec() else { return Duration::ZERO };
     let mut longest_time = Duration::ZERO;
     for (key, record) in &state.history {
         let name = &key.instance.resource;
-        if record.fail_count > 0
-            && record.last_failure_ms >= target.accepted_ms
+        if state.has_failed_since_commit(record)
             && let Some(monitor) =
                 spec.resources.get(name).and_then(|resource| resource.operations.get(&OpName::Monitor))
         {

@@ -59,24 +59,46 @@ impl State {
         on_node.max_by_key(|(_, record)| record.last_failure_ms)
     }
 
-    /// The newest failure of a resource, with the last lines of its output. A rollback clears it from the state.
-    pub fn describe_last_failure(&self, resource: &ResourceId) -> Option<String> {
-        let newest = self.last_failure(resource, None).map(|(_, record)| record);
-        let (spec, target) = (self.spec()?, self.target.as_ref()?);
-        // A start with the previous files has cleared the failure of that with the new ones.
-        if newest.is_none_or(|record| record.last_failure_ms < target.accepted_ms) {
-            for node in spec.nodes.keys() {
-                if let Some(FileStatus::Refused(reason)) = self.file_status(spec, &resource.into(), node) {
-                    return Some(reason.clone());
-                }
-            }
+    /// The time to record for a failure. The last `Tick` may be older than the commit, whose time is by another clock.
+    pub(super) fn failure_time_ms(&self) -> u64 {
+        match &self.target {
+            Some(target) if self.has(Feature::RollbacksClearFailures) => self.now_ms.max(target.accepted_ms),
+            Some(_) | None => self.now_ms,
         }
-        Some(newest?.failure_text().to_owned())
     }
 
-    /// Like [`Self::describe_last_failure`], and also for a health check that has failed no operation yet.
+    /// Whether the instance has failed since the target was accepted. Before the upgrade is finished, the log cannot
+    /// tell that from an older failure that another operation has followed.
+    pub fn has_failed_since_commit(&self, record: &OperationHistory) -> bool {
+        let failure_ms = if self.has(Feature::RollbacksClearFailures) { record.last_failure_ms } else { record.at_ms };
+        record.fail_count > 0 && self.target.as_ref().is_some_and(|target| failure_ms >= target.accepted_ms)
+    }
+
+    /// The newest failure of a resource, with the last lines of its output. A rollback clears it from the state.
+    pub fn describe_last_failure(&self, resource: &ResourceId) -> Option<String> {
+        let older_failure = || Some(self.last_failure(resource, None)?.1.failure_text().to_owned());
+        self.describe_failure_since_commit(resource).or_else(older_failure)
+    }
+
+    fn describe_failure_since_commit(&self, resource: &ResourceId) -> Option<String> {
+        if let Some((_, record)) = self.last_failure(resource, None)
+            && self.has_failed_since_commit(record)
+        {
+            return Some(record.failure_text().to_owned());
+        }
+        // A start with the previous files has cleared the failure of that with the new ones.
+        let spec = self.spec()?;
+        for node in spec.nodes.keys() {
+            if let Some(FileStatus::Refused(reason)) = self.file_status(spec, &resource.into(), node) {
+                return Some(reason.clone());
+            }
+        }
+        None
+    }
+
+    /// The failure that the commit may have caused, also that of a health check that has failed no operation yet.
     pub fn explain_failure(&self, resource: &ResourceId) -> Option<String> {
-        self.describe_last_failure(resource).or_else(|| self.check_failure(resource).map(str::to_owned))
+        self.describe_failure_since_commit(resource).or_else(|| self.check_failure(resource).map(str::to_owned))
     }
 
     /// Whether the last reported operation of an instance could not be run. A commit or a cleanup may have cleared its

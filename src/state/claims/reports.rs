@@ -189,7 +189,7 @@ impl State {
     /// the claim returns to its earlier phase. This node or another one tries again.
     fn record_unexecuted_operation(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) {
         let key = &report.key;
-        let now_ms = self.now_ms;
+        let (now_ms, failure_ms) = (self.now_ms, self.failure_time_ms());
         let max_pause_ms = self.max_start_retry_pause_ms();
         let may_fence = self.is_started_or_adopted(key);
         let failure_message = failure_text(report, FailureKind::NotRun, self.max_failure_chars());
@@ -202,7 +202,7 @@ impl State {
             self.history.entry(key.clone()).or_insert_with(|| OperationHistory::new(report.action, report.status));
         history.record_operation(report, ctx.at_ms);
         history.last_failure.clone_from(&failure_message);
-        history.last_failure_ms = now_ms;
+        history.last_failure_ms = failure_ms;
         let Some(claim) = self.claims.get_mut(key) else { return };
         let failure = ClaimFailure::new(report.action, FailureKind::NotRun, ctx.at_ms, failure_message);
         match report.action {
@@ -248,7 +248,7 @@ impl State {
     fn record_failure(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport, kind: FailureKind) {
         let max_chars = self.max_failure_chars();
         let key = &report.key;
-        let now_ms = self.now_ms;
+        let (now_ms, failure_ms) = (self.now_ms, self.failure_time_ms());
         let max_pause_ms = self.max_start_retry_pause_ms();
         let may_fence = self.is_started_or_adopted(key);
         let Some(claim) = self.claims.get_mut(key) else { return };
@@ -261,7 +261,7 @@ impl State {
         let history =
             self.history.entry(key.clone()).or_insert_with(|| OperationHistory::new(report.action, report.status));
         history.fail_count = history.fail_count.saturating_add(1);
-        history.last_failure_ms = now_ms;
+        history.last_failure_ms = failure_ms;
         history.last_failure = failure_message.clone();
         if matches!(report.action, ActionKind::Start | ActionKind::MigrateFrom) && on_fail != OnFail::Ignore {
             history.ban_after_failed_start(now_ms, max_pause_ms);

@@ -466,7 +466,7 @@ impl State {
     fn monitor_failure_since_commit(&self, file_set: &FileSetId, node: &NodeId) -> Option<&str> {
         let (key, record) = self.last_failure(file_set.resource()?, Some(node))?;
         let action = FailureText::parse(&record.last_failure, key)?.action;
-        if action != ActionKind::Monitor || record.last_failure_ms < self.target.as_ref()?.accepted_ms {
+        if action != ActionKind::Monitor || !self.has_failed_since_commit(record) {
             return None;
         }
         Some(record.failure_text())

@@ -69,9 +69,7 @@ impl State {
     /// Before a rollback: the commit may have broken any service. Each instance that it has left down is tried again. A
     /// service that has found another node stays there.
     pub(super) fn forget_failures_since_commit(&mut self) {
-        let (Some(spec), Some(target)) = (self.spec_if_has(Feature::RollbacksClearFailures), &self.target) else {
-            return;
-        };
+        let Some(spec) = self.spec_if_has(Feature::RollbacksClearFailures) else { return };
         let mut nodes_by_started_resource: BTreeMap<&ResourceId, Vec<&NodeId>> = BTreeMap::new();
         for key in self.started_claims() {
             nodes_by_started_resource.entry(&key.instance.resource).or_default().push(&key.node);
@@ -82,8 +80,7 @@ impl State {
                 Some(nodes) => spec.clone_of(&key.instance.resource).is_some() && !nodes.contains(&&key.node),
                 None => true,
             };
-            // `last_failure_ms` is that of the last `Tick`, which may be older than the commit.
-            if is_down && record.fail_count > 0 && record.at_ms >= target.accepted_ms {
+            if is_down && self.has_failed_since_commit(record) {
                 cleared_keys.push(key.clone());
             }
         }

@@ -65,6 +65,23 @@ fn a_commit_not_confirmed_in_time_is_rolled_back_and_main_stays() {
 }
 
 #[test]
+fn a_failure_counts_against_a_commit_only_if_it_follows_it() {
+    let mut fixture = cluster_on_trial(ConfirmedBy::Health);
+    let db = ResourceId::from("db");
+    fixture.run("db@n1");
+    fixture.monitor("db@n1", MonitorResult::Stopped).unwrap();
+    assert!(fixture.state.explain_failure(&db).is_some());
+
+    // The clock of the node that accepts the next commit is ahead of the last tick.
+    fixture.state.target.as_mut().unwrap().accepted_ms = fixture.state.now_ms + 5;
+    fixture.stop("db@n1");
+    assert_eq!(fixture.state.explain_failure(&db), None);
+    fixture.run("db@n1");
+    fixture.monitor("db@n1", MonitorResult::Stopped).unwrap();
+    assert!(fixture.state.explain_failure(&db).is_some());
+}
+
+#[test]
 fn a_jump_of_the_clock_at_an_election_does_not_count_against_a_commit() {
     let mut fixture = cluster_on_trial(ConfirmedBy::Health);
     fixture.advance_time(DEADLINE / 2);

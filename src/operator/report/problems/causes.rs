@@ -357,7 +357,7 @@ pub(super) fn failed_replica_problems(spec: &Spec, state: &State) -> Vec<Problem
 /// keeps crashing runs for most of the time, but is not healthy.
 pub(super) fn failures_on_trial(state: &State, other_problems: &[Problem], now_ms: u64) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return problems };
+    let Some(spec) = state.spec() else { return problems };
     let (Some(confirmation), Trial::On { .. }) = (spec.cluster.confirmation, &state.rollout.trial) else {
         return problems;
     };
@@ -371,7 +371,7 @@ pub(super) fn failures_on_trial(state: &State, other_problems: &[Problem], now_m
     }
     for name in spec.resources.keys().filter(|name| !reported.contains(name.as_str())) {
         let mut failures = recorded_failures(state, name);
-        failures.retain(|failure| failure.history.last_failure_ms >= target.accepted_ms);
+        failures.retain(|failure| state.has_failed_since_commit(failure.history));
         if !failures.is_empty()
             && state.claims_of(name).any(|(_, claim)| now_ms < claim.since_ms + stable_ms)
             && rollback_for(state, name) == Some(RollbackBy::Cluster)
