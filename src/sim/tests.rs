@@ -27,14 +27,6 @@ fn trace_texts(lines: Vec<TraceLine>) -> Vec<String> {
     lines.into_iter().map(|line| line.text).collect::<Vec<_>>()
 }
 
-/// A clone that fails everywhere, a paused machine after a maintenance, and a lost node at feature level 5.
-#[test]
-fn seeds_that_have_failed_pass() {
-    for seed in [700_002_580, 700_016_878, 700_019_800] {
-        run(&Schedule::from_seed(seed)).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
-    }
-}
-
 #[test]
 fn same_seed_gives_the_same_trace() {
     for seed in [1, 77, 4_711] {

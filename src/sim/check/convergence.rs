@@ -12,6 +12,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Sim {
+    /// A commit cannot be judged while `minInSync` waits for a replica that never returns.
+    fn are_writes_blocked_by_lost_host(&self, spec: &Spec, state: &State) -> bool {
+        self.hosts.iter().any(|host| host.stays_off || host.exclusion.is_some())
+            && state.primaries.keys().any(|name| state.following_replicas(name).len() < spec.files.min_in_sync(name))
+    }
+
     /// Checks that a commit which changes the parameters of a resource clears its failures.
     pub(super) fn check_new_params_clear_failures(&mut self, state_before: &State, state: &State) {
         if !state_before.has(Feature::ChangesClearFailures)
@@ -67,6 +73,7 @@ impl Sim {
         }
         if let Trial::On { until_ms, .. } = state.rollout.trial
             && !self.is_update_stalled_by_lost_host()
+            && !self.are_writes_blocked_by_lost_host(spec, &state)
         {
             return Some(format!("the target is on trial, until {until_ms} of {}", state.now_ms));
         }

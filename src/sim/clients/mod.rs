@@ -17,7 +17,7 @@ use crate::world::{HEARTBEAT_INTERVAL_MS, Sim, SimEvent};
 use excuses::Excuse;
 use hafen_model::{ActionKind, AgentRequest, ResourceId, Spec};
 use hafen_reconcile::{LostLinks, NodeEvent};
-use hafen_state::{ClientLink, FENCING_RETRY_PAUSE_MS, FenceAttempt, FenceOutcome, State};
+use hafen_state::{ClientLink, FENCING_RETRY_PAUSE_MS, Feature, FenceAttempt, FenceOutcome, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -92,7 +92,9 @@ impl Sim {
         }
         let was_bad_commit_confirmed = self.clients.is_bad_commit_confirmed;
         self.clients.is_bad_commit_confirmed = self.is_bad_commit_confirmed();
-        if self.clients.is_bad_commit_confirmed && !was_bad_commit_confirmed {
+        // By the rules of the log before that level, the next commit is excused for what the bad one has broken.
+        let remembers_bad_commits = self.newest_state().has(Feature::VerifiedTurns);
+        if self.clients.is_bad_commit_confirmed && !was_bad_commit_confirmed && remembers_bad_commits {
             self.report_finding(Finding::BadCommitConfirmed);
         }
         let deployed = BTreeMap::from_iter(

@@ -52,6 +52,8 @@ pub(super) struct ScriptRunner {
     last_action_at_ms: u64,
     /// The hosts that are off at the beginning.
     initially_off_hosts: Vec<String>,
+    /// Set if the nodes run an older version.
+    feature_level: Option<u32>,
     /// The numbers of starts and fencing attempts at the script's last `remember` line. Expectations with `since` count
     /// from them.
     pub(super) remembered_counts: StartAndFenceCounts,
@@ -101,6 +103,7 @@ impl ScriptRunner {
             printed_trace_line_count: 0,
             last_action_at_ms: 0,
             initially_off_hosts: Vec::new(),
+            feature_level: None,
             remembered_counts: StartAndFenceCounts::default(),
         }
     }
@@ -150,6 +153,10 @@ impl ScriptRunner {
             self.initially_off_hosts.extend(nodes.iter().map(|node| (*node).to_owned()));
             return Ok(());
         }
+        if let ["feature", "level", number] = words {
+            self.feature_level = Some(parse_number(number)?);
+            return Ok(());
+        }
         setup::apply_setup_statement(&mut self.spec, words)
     }
 
@@ -170,7 +177,11 @@ impl ScriptRunner {
     /// Creates the simulation and switches its machines on, without waiting for services to start.
     fn start_without_waiting(&mut self) -> Result<(), ScriptError> {
         self.finalize_spec();
-        let mut sim = Sim::new(&Schedule::without_faults(1, self.spec.clone()));
+        let mut schedule = Schedule::without_faults(1, self.spec.clone());
+        if let Some(level) = self.feature_level {
+            schedule.feature_levels.extend(self.spec.nodes.keys().map(|name| (name.clone(), level)));
+        }
+        let mut sim = Sim::new(&schedule);
         for name in &self.initially_off_hosts {
             let host = find_host(&sim, name)?;
             sim.hosts[host].stays_off = true;
