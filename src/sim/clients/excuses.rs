@@ -267,7 +267,7 @@ impl Sim {
         let is_stopped_by_failure = state.history.iter().any(|(key, it)| key.instance.resource == *name && it.stopped);
         let has_bad_files = crate::files::uses_shared_template(name) && crate::files::has_bad_template(spec);
         let is_past_deadline = match state.rollout.trial {
-            Trial::On { until_ms, .. } => until_ms <= state.now_ms,
+            Trial::On { until_ms, .. } => until_ms <= state.now_ms && !self.has_new_leader_restarted_deadline(spec),
             Trial::Failed { .. } => true,
             Trial::Off | Trial::Passed { .. } => false,
         };
@@ -280,6 +280,13 @@ impl Sim {
             || is_stopped_by_failure
             || state.halted.contains(name)
             || has_bad_files
+    }
+
+    /// While a lost host pauses the trial, each problem has its own deadline, which only the leader remembers.
+    fn has_new_leader_restarted_deadline(&self, spec: &Spec) -> bool {
+        let deadline_ms = spec.cluster.confirmation.map_or(0, |confirmation| confirmation.deadline.as_millis() as u64);
+        self.now_ms < self.clients.leader_changed_at_ms + deadline_ms
+            && (0..self.hosts.len()).any(|host| !self.is_host_healthy(host))
     }
 
     /// Whether a host is away, and only an operator can end its boot.

@@ -179,7 +179,9 @@ impl Sim {
         };
         let leaderless_ms = self.now_ms - watched.had_leader_at_ms + HEARTBEAT_INTERVAL_MS;
         let is_promoted = self.hosts[host].services.get(id).is_some_and(|service| service.is_promoted);
-        is_promoted && u128::from(leaderless_ms) >= stop_delay.as_millis() && !self.outlasts_ties(id)
+        is_promoted
+            && u128::from(leaderless_ms) >= stop_delay.as_millis()
+            && !self.outlasts_ties(self.newest_state(), id)
     }
 
     /// Whether a service that answers on this host has a reason to stop.

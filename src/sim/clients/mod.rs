@@ -37,6 +37,8 @@ const ADDRESSES: [&str; 4] = ["web", "db", "mail", "vip"];
 pub struct SimClients {
     pub is_watching: bool,
     is_bad_commit_confirmed: bool,
+    leader_term: u64,
+    leader_changed_at_ms: u64,
     reports: reports::Reports,
     services: BTreeMap<ServiceId, WatchedService>,
     hosts: BTreeMap<usize, WatchedHost>,
@@ -89,6 +91,10 @@ impl Sim {
         let Some(spec) = self.newest_state().spec().cloned() else { return };
         for host in 0..self.hosts.len() {
             self.watch_host(host);
+        }
+        let term = self.newest_state().leader.as_ref().map_or(0, |leader| leader.term);
+        if std::mem::replace(&mut self.clients.leader_term, term) != term {
+            self.clients.leader_changed_at_ms = self.now_ms;
         }
         let was_bad_commit_confirmed = self.clients.is_bad_commit_confirmed;
         self.clients.is_bad_commit_confirmed = self.is_bad_commit_confirmed();

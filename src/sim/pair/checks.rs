@@ -124,7 +124,13 @@ impl Sim {
             return;
         }
         // `check_replica_data` has the rule for a service with `promoteIf`.
-        let mut services = self.hosts[host].services.iter().filter(|(id, _)| !self.outlasts_ties(id));
+        // A node without a leader cannot know of a commit that ends that rule.
+        let Some(daemon) = &self.hosts[host].daemon else { return };
+        let states = [self.newest_state(), &self.states[daemon.state_index]];
+        let mut services = self.hosts[host]
+            .services
+            .iter()
+            .filter(|(id, _)| !states.iter().any(|state| self.outlasts_ties(state, id)));
         if let Some((id, _)) =
             services.find(|(_, service)| service.is_promoted && !service.is_outside_cluster_control())
         {

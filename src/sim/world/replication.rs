@@ -118,7 +118,7 @@ impl Sim {
         self.database_mut(service_id).last_write_number += 1;
         let last_write_number = self.database_mut(service_id).last_write_number;
         let can_primary_report = self.can_commit_without_delay(primary_host);
-        let is_tied = self.log.leader.is_none() && self.outlasts_ties(service_id);
+        let is_tied = self.log.leader.is_none() && self.outlasts_ties(self.newest_state(), service_id);
         for host in 0..self.hosts.len() {
             if host == primary_host || self.is_replicating(service_id, host, primary_host) {
                 self.database_mut(service_id).replica_mut(host).catch_up(last_write_number);
@@ -198,8 +198,7 @@ impl Sim {
     }
 
     /// Whether the primary of this service may keep running during a tie.
-    pub fn outlasts_ties(&self, service_id: &ServiceId) -> bool {
-        let state = self.newest_state();
+    pub fn outlasts_ties(&self, state: &State, service_id: &ServiceId) -> bool {
         let mut resources = state.primaries.keys().filter(|name| state.primary_outlasting_ties(name).is_some());
         resources.any(|name| self.target_service_id(name).as_ref() == Some(service_id))
     }
