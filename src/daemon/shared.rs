@@ -47,6 +47,7 @@ pub(super) struct DaemonParts {
     pub peers: PeerClients,
     pub heartbeats: Arc<HeartbeatService>,
     pub runner: AgentRunner,
+    pub primary_files: Arc<crate::databases::PrimaryFiles>,
     pub repo: Repo,
     pub agent_outputs: AgentOutputs,
     pub reconciler_status: watch::Receiver<ReconcilerStatus>,

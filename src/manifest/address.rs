@@ -159,6 +159,9 @@ fn generate_address_documents(
             address_spec[field] = to_json(value);
         }
     }
+    if resource.get_path(&["spec", "database", "waitForFencing"]).is_some_and(|value| to_json(value) == false) {
+        address_spec["stateless"] = true.into();
+    }
 
     let mut order_spec = match clone {
         Some(_) => json!({ "first": { "resource": service_name }, "then": { "resource": address_name } }),

@@ -302,6 +302,12 @@ LeaseRenewedBeforeExpiryIsKnown,
 LeaseExpiresInMaintenance,
 /// A node that returns does not stop the services whose claims have expired.
 ExpiredServicesKeepRunning,
+/// A replica follows any server that answers as a primary.
+ReplicaFollowsAnyPrimary,
+/// A primary whose lease has expired gets its claim back as promoted.
+ExpiredPrimaryReturnsPromoted,
+/// An operator may promote a replica although a primary whose lease has expired may write alone.
+LossAcceptedBesideExpiredPrimary,
 /// A lost node counts as having probed an address that a commit has just added.
 NewAddressCountsAsProbed,
     /// A start waits for the prerequisites with which its claim was granted, although a commit has removed one.

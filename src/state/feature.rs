@@ -219,6 +219,8 @@ pub enum Feature {
     DatabaseReports,
     /// A synchronous replica is promoted instead of a primary that has failed.
     FailedPrimariesYield,
+    /// A replica of a database follows only the primary that the log names, so a database may fail over by a lease.
+    UnfencedDatabases,
 }
 
 impl Feature {
@@ -326,6 +328,7 @@ impl Feature {
             | Self::LongFailureTexts
             | Self::DatabaseReports
             | Self::FailedPrimariesYield
+            | Self::UnfencedDatabases
             | Self::LostReplicasHoldNothingUp => 6,
         }
     }

@@ -95,7 +95,7 @@ pub use data::positions::PositionRound;
 pub use data::primaries::{PrimaryRecord, ReplicaBehindReason};
 pub use data::promote_if::PromoteIfTiming;
 pub use data::switchovers::{Switchover, SwitchoverPlan, SwitchoverStep};
-pub use data::synchronous::{SyncRecord, SyncReport};
+pub use data::synchronous::{PrimaryToFollow, SyncRecord, SyncReport};
 pub use data::volumes::{VolumeRecord, VolumeReport, VolumeUsage};
 pub use deploy::outbox::{
     CommitStatusEntry, CommitStatusOutbox, MAX_COMMIT_STATUS_CHARS, StatusDeliveryFailure, StatusDeliveryState,

@@ -1,7 +1,7 @@
 """Writes numbered rows, or reads them.
 
-    client.py write ENGINE HOSTS    prints the number of each acknowledged row, until its input ends
-    client.py read ENGINE HOSTS     prints the number of each row
+    client.py write[=CONNECTIONS] ENGINE HOSTS    prints the number of each acknowledged row, until its input ends
+    client.py read ENGINE HOSTS                   prints the number of each row
 
 No number is used twice. A waiting commit is never cancelled, because a server then reports success.
 """
@@ -82,7 +82,7 @@ if action == "read":
     print(*connect().read(), sep="\n")
 else:
     numbers = itertools.count(time.time_ns() // 1000)
-    for _ in range(CONNECTIONS):
+    for _ in range(int(action.partition("=")[2] or CONNECTIONS)):
         threading.Thread(target=write_forever, args=[numbers], daemon=True).start()
     sys.stdin.read()
     os._exit(0)

@@ -8,7 +8,7 @@ pub use faults::{Fault, ReplicatedDatabase};
 pub use writer::Writer;
 
 use crate::cluster::{Cluster, with_systemd};
-use crate::lab::{Lab, Output};
+use crate::lab::{Lab, Link, Output};
 use crate::manifests::document;
 use serde_json::Value;
 use std::time::Duration;
@@ -92,7 +92,8 @@ impl Database {
     /// A start may fail only because the primary was lost during its `rejoin`.
     #[track_caller]
     pub fn assert_no_unexpected_failed_start(&self) {
-        let lost_primary = ["the primary does not answer", "no primary accepts a login", "connection to server at"];
+        let lost_primary =
+            ["the primary does not answer", "no primary accepts a login", "has no primary", "connection to server at"];
         for event in self.sh("hafen events -n 1000").ok().lines() {
             let is_failed_start = event.contains("start of ") && event.contains(" Failed ");
             assert!(!is_failed_start || lost_primary.iter().any(|text| event.contains(text)), "{event}");
@@ -164,7 +165,9 @@ impl Database {
     /// Does on n1 and n2 what their daemons would.
     pub fn run_repairs_without_daemons(&self) {
         let repair = format!("while sleep 1; do {} repair --copy; done", self.unit());
-        for node in ["n1", "n2"] {
+        for (node, peer) in [("n1", "n2"), ("n2", "n1")] {
+            let address = self.lab().node(peer).address(Link::Eth0);
+            self.lab().node(node).sh(&format!("echo {address} >/run/hafen-databases/{}.primary", self.unit())).ok();
             self.lab().node(node).sh(&format!("({repair}) </dev/null &>/dev/null &")).ok();
         }
     }

@@ -23,8 +23,12 @@ fn client(lab: &Lab, action: &str, engine_and_hosts: [&str; 2]) -> Command {
 impl<'a> Writer<'a> {
     /// Returns when rows are acknowledged.
     pub fn start(lab: &'a Lab, engine: &'a str, hosts: &'a str) -> Self {
+        Self::with_connections(lab, engine, hosts, 2)
+    }
+
+    pub fn with_connections(lab: &'a Lab, engine: &'a str, hosts: &'a str, connection_count: usize) -> Self {
         let engine_and_hosts = [engine, hosts];
-        let mut process = client(lab, "write", engine_and_hosts)
+        let mut process = client(lab, &format!("write={connection_count}"), engine_and_hosts)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -70,10 +74,14 @@ impl<'a> Writer<'a> {
 
     /// The number of all acknowledged rows that the primary lacks.
     pub fn lost_rows(&self) -> usize {
+        self.rows_missing_at(self.engine_and_hosts[1])
+    }
+
+    pub fn rows_missing_at(&self, hosts: &str) -> usize {
         let acknowledged = self.acknowledged.lock().expect("no holder panics").clone();
         let mut stored: BTreeSet<u64> = BTreeSet::new();
         self.lab.wait_until(STEP_TIMEOUT, "the rows can be read", || {
-            let output = client(self.lab, "read", self.engine_and_hosts).output().expect("python runs");
+            let output = client(self.lab, "read", [self.engine_and_hosts[0], hosts]).output().expect("python runs");
             stored = String::from_utf8_lossy(&output.stdout).lines().filter_map(|line| line.parse().ok()).collect();
             output.status.success()
         });

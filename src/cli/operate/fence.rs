@@ -338,7 +338,13 @@ fn boot_id_of(status: &StatusView, node: &str) -> Option<String> {
 fn describe_instances_on_node(status: &StatusView, node: &str) -> String {
     let names: Vec<&str> =
         status.resources.iter().filter(|row| row.is_active_on(node)).map(|row| row.instance.as_str()).collect();
-    if names.is_empty() { "it runs no services".to_owned() } else { format!("it may be running {}", names.join(", ")) }
+    if !names.is_empty() {
+        return format!("it may be running {}", names.join(", "));
+    }
+    if find_node(status, node).is_some_and(|node| node.membership == MembershipView::Suspect) {
+        return "it may only be running what has ended with its lease".to_owned();
+    }
+    "it runs no services".to_owned()
 }
 
 /// Asks the operator to type the node's name, to prevent mistakes.

@@ -56,6 +56,21 @@ find_peer() {
     ) && echo "$found"
 }
 
+# The daemon writes the addresses of the primary that the log names. Another server that answers as a primary may have
+# lost that role, and a replica that followed it would let it acknowledge commits.
+named_primary() { cat "/run/hafen-databases/${etc##*/}.primary" 2>/dev/null || true; }
+
+primary_addresses() {
+    local addresses
+    addresses=$(named_primary)
+    if [ "$addresses" = any ]; then echo "$peers"; else echo "$addresses"; fi
+}
+
+is_primary_address() { [[ -n $1 && " $(primary_addresses) " = *" $1 "* ]]; }
+
+# Usage: find_primary TEST. Like `find_peer`.
+find_primary() { peers=$(primary_addresses) find_peer "$1"; }
+
 # Usage: within SECONDS COMMAND...
 within() {
     local deadline=$((${EPOCHREALTIME/./} + $1 * 1000000))

@@ -1,5 +1,6 @@
 //! Inspects each built-in database that runs on this node, and repairs it as far as a maintenance allows.
 
+use super::PrimaryFiles;
 use super::repair_schedule::RepairSchedule;
 use crate::shared::Daemon;
 use hafen_agent::{RepairOutcome, RepairScope};
@@ -13,12 +14,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 const INSPECTION_INTERVAL: Duration = Duration::from_secs(1);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum JobKind {
     Inspect,
-    /// A maintenance begins another job, and so ends a repair that is under way.
+    /// A maintenance or another primary begins another job, and so ends a repair that is under way.
     Repair {
         is_in_maintenance: bool,
+        primary: Option<NodeId>,
     },
 }
 
@@ -33,7 +35,10 @@ pub(crate) async fn follow_claims(daemon: Arc<Daemon>) {
     let mut states = daemon.log().watch_state();
     let mut running_jobs: BTreeMap<Job, DropGuard> = BTreeMap::new();
     loop {
-        let jobs = jobs_on(&states.borrow_and_update(), &daemon.node_config().name);
+        let state = states.borrow_and_update().clone();
+        daemon.parts.primary_files.update(&state);
+        let jobs = jobs_on(&state, &daemon.node_config().name, &daemon.parts.primary_files);
+        drop(state);
         running_jobs.retain(|job, _| jobs.contains_key(job));
         for (job, database) in jobs {
             if running_jobs.contains_key(&job) {
@@ -42,7 +47,7 @@ pub(crate) async fn follow_claims(daemon: Arc<Daemon>) {
             let (daemon, resource, token) = (daemon.clone(), job.resource.clone(), CancellationToken::new());
             match job.kind {
                 JobKind::Inspect => tokio::spawn(inspect(daemon, resource, database, token.clone())),
-                JobKind::Repair { is_in_maintenance } => {
+                JobKind::Repair { is_in_maintenance, .. } => {
                     tokio::spawn(repair(daemon, resource, database, is_in_maintenance, token.clone()))
                 }
             };
@@ -54,7 +59,7 @@ pub(crate) async fn follow_claims(daemon: Arc<Daemon>) {
     }
 }
 
-fn jobs_on(state: &State, node: &NodeId) -> BTreeMap<Job, Database> {
+fn jobs_on(state: &State, node: &NodeId, primary_files: &PrimaryFiles) -> BTreeMap<Job, Database> {
     let mut jobs = BTreeMap::new();
     let Some(spec) = state.spec() else { return jobs };
     for resource in state.primaries.keys() {
@@ -67,8 +72,9 @@ fn jobs_on(state: &State, node: &NodeId) -> BTreeMap<Job, Database> {
         }
         let job = |kind: JobKind| Job { kind, resource: resource.clone(), epoch: claim.epoch };
         jobs.insert(job(JobKind::Inspect), database.clone());
-        if database.is_sql_server() {
-            jobs.insert(job(JobKind::Repair { is_in_maintenance }), database.clone());
+        if database.is_sql_server() && primary_files.is_current(state) {
+            let primary = state.node_with_promoted_claim(resource).cloned();
+            jobs.insert(job(JobKind::Repair { is_in_maintenance, primary }), database.clone());
         }
     }
     jobs

@@ -39,7 +39,7 @@ delayed_socket_client() { sleep 0.3 && socket_client "$@"; }
 sql() { client --skip-column-names --execute "$1"; }
 is_true() { [ "$(sql "SELECT $1")" = 1 ]; }
 is_primary() { [ "$(client_of "$1" -Ne 'SELECT @@read_only + 0')" = 0 ]; }
-primary_answers() { primary=$(find_peer is_primary) || ! echo "no primary accepts a login on $peers" >&2; }
+primary_answers() { primary=$(find_primary is_primary) || ! echo "no primary accepts a login" >&2; }
 # shellcheck disable=SC2016 # for the inner shell
 runs_on() { timeout 2 bash -c ': <"/dev/tcp/$0/$1"' "$1" "$port"; }
 is_replica() { is_true '@@read_only + 0'; }
@@ -537,7 +537,7 @@ repair_server() {
         return
     fi
     status=$(replica_status)
-    if are_threads_running <<<"$status"; then
+    if are_threads_running <<<"$status" && is_primary_address "$(field Master_Host <<<"$status")"; then
         if [ -e "$data/hafen-incomplete" ] && (in_sync); then rm "$data/hafen-incomplete"; fi
         return
     fi

@@ -1,9 +1,11 @@
 //! Provides the programs that control databases. They are part of the daemon, so every way to upgrade it upgrades them.
 
 mod jobs;
+mod primary_files;
 mod repair_schedule;
 
 pub(crate) use jobs::follow_claims;
+pub(crate) use primary_files::PrimaryFiles;
 
 use hafen_fs::FileMode;
 use hafen_model::DatabaseEngine;

@@ -103,8 +103,8 @@ is_continued_by() {
 # Replication uses the nodes' own addresses, because the floating address goes down first in a planned move.
 follow_primary() {
     primary=$(info master_host)
-    if [[ " $peers " = *" $primary "* ]] && is_primary "$primary"; then return; fi
-    primary=$(find_peer is_primary) || fail "no primary answers"
+    if is_primary_address "$primary" && is_primary "$primary"; then return; fi
+    primary=$(find_primary is_primary) || fail "no primary answers"
     if { [ -e "$markers/was-primary" ] || has_position; } && ! is_continued_by "$primary"; then keep_copy; fi
     [ "$(info role)" = slave ] || fail "this server is a primary"
     call replicaof "$primary" "$port"

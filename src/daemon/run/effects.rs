@@ -34,6 +34,7 @@ pub(crate) struct EffectExecutor {
     pub agent_outputs: AgentOutputs,
     pub heartbeats: Arc<HeartbeatService>,
     pub grants_file: GrantsFile,
+    pub primary_files: Arc<crate::databases::PrimaryFiles>,
     pub watchdog: Arc<Watchdog>,
 }
 

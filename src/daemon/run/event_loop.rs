@@ -209,6 +209,7 @@ pub(crate) async fn run(
             if let Some(spec) = state.spec() {
                 executor.runner.set_deployed_health_checks(spec.files.clone());
             }
+            executor.primary_files.update(&state);
             executor.runner.set_checks_failing_everywhere(state.resources_failing_check_everywhere());
             executor.runner.set_managed_mounts(ManagedMounts::of(&state, node.name()));
             let runner = executor.runner.clone();

@@ -123,6 +123,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let (log_requests, log_request_receiver) = mpsc::unbounded_channel();
     // An error halts the log, which ends the daemon with that error.
     tasks.spawn_vital("tie-breaker", pair::serve_log_requests(log.clone(), log_request_receiver, event_sender.clone()));
+    let primary_files = Arc::new(crate::databases::PrimaryFiles::new(node_config.name.clone(), incarnation.clone()));
     let executor = EffectExecutor {
         tasks: tasks.clone(),
         log: log.clone(),
@@ -133,6 +134,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
         agent_outputs: agent_outputs.clone(),
         heartbeats: heartbeats.clone(),
         grants_file,
+        primary_files: primary_files.clone(),
         watchdog: watchdog.clone(),
     };
     let (reconciler_status_sender, reconciler_status) = watch::channel(ReconcilerStatus::default());
@@ -146,6 +148,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
         peers: peers.clone(),
         heartbeats: heartbeats.clone(),
         runner: runner.clone(),
+        primary_files,
         repo,
         agent_outputs,
         reconciler_status,

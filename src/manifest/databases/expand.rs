@@ -24,6 +24,27 @@ pub(crate) fn add_defaults(documents: &mut [(usize, YamlDocument)]) {
     }
 }
 
+/// A command or file that decides whom a replica follows or a commit waits for, and that differs from the generated one.
+pub(crate) fn replaced_part_of_replication(root: &YamlNode) -> Option<String> {
+    let service = DatabaseService::parse(root)?;
+    let files = ["/usr/local/sbin/@ID@", "/etc/systemd/system/@UNIT@", "/etc/@ID@/postgresql.conf"];
+    let files = files.map(|path| service.fill_in(path));
+    for DefaultField { parents, key, value } in service.defaults() {
+        let is_essential = ["onChange", "rejoin", "sync", "position"].contains(&key.as_str()) || files.contains(&key);
+        let written = root.get_path(&[&["spec"], &parents[..], &[key.as_str()]].concat());
+        if is_essential && written.is_some_and(|written| to_json(written) != value) {
+            return Some(key);
+        }
+    }
+    None
+}
+
+struct DefaultField {
+    parents: Vec<&'static str>,
+    key: String,
+    value: Json,
+}
+
 struct DatabaseService {
     id: String,
     unit: String,
@@ -46,8 +67,17 @@ impl DatabaseService {
 
     fn add_defaults(&self, root: &mut YamlNode) {
         let Some(span) = root.get_path(&["spec", "database"]).map(|node| node.span) else { return };
-        let mut set =
-            |path: &[&str], key: &str, value: Json| set_default(root, &[&["spec"], path].concat(), key, &value, span);
+        for DefaultField { parents, key, value } in self.defaults() {
+            set_default(root, &[&["spec"], &parents[..]].concat(), &key, &value, span);
+        }
+    }
+
+    /// A parent comes before its fields.
+    fn defaults(&self) -> Vec<DefaultField> {
+        let mut fields = Vec::new();
+        let mut set = |parents: &[&'static str], key: &str, value: Json| {
+            fields.push(DefaultField { parents: parents.to_vec(), key: key.to_owned(), value });
+        };
         let launcher = self.database.resolve(&self.id).launcher();
         for field in ["files", "replication", "operations", "failure"] {
             set(&[], field, json!({}));
@@ -77,6 +107,7 @@ impl DatabaseService {
             set(&["operations"], operation, json!({}));
             set(&["operations", operation], "timeout", json!(OPERATION_TIMEOUT));
         }
+        fields
     }
 
     fn files(&self) -> Vec<(&'static str, Json)> {

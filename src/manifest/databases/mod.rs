@@ -24,6 +24,11 @@ impl RawDatabase {
         self.engine != DatabaseEngine::Redis && self.synchronous != Some(false)
     }
 
+    /// Only PostgreSQL acknowledges no commit that waits for a replica, whatever happens to its server.
+    pub(crate) fn can_fail_over_by_lease(&self) -> bool {
+        self.engine == DatabaseEngine::PostgreSQL && self.is_synchronous()
+    }
+
     fn resolve(&self, id: &str) -> Database {
         let default_port = match self.engine {
             DatabaseEngine::PostgreSQL => 5432,

@@ -37,8 +37,26 @@ fn a_read_address_may_run_beside_any_replica() {
 }
 
 #[test]
+fn a_database_that_does_not_wait_for_fencing_takes_its_addresses_along() {
+    let loaded = load_changed("port: 5432", "waitForFencing: false, readAddress: 10.77.0.105/24");
+    assert_eq!(loaded.diagnostics, load_changed("port: 5432", "port: 5432").diagnostics);
+    let spec = loaded.spec.unwrap();
+    assert!(spec.stateless.iter().map(|name| name.as_str()).eq(["orders", "orders-address", "orders-readers"]));
+    assert!(load_changed("port: 5432", "waitForFencing: true").spec.unwrap().stateless.is_empty());
+}
+
+#[test]
 fn each_mistake_is_an_error() {
     for (text, replacement, error) in [
+        ("port: 5432", "waitForFencing: false, synchronous: false", "it is no synchronous PostgreSQL"),
+        ("engine: PostgreSQL", "engine: MariaDB, waitForFencing: false", "it is no synchronous PostgreSQL"),
+        ("port: 5432 }", "waitForFencing: false }\n  rejoin: [mine]", "your own `rejoin`"),
+        ("port: 5432 }", "waitForFencing: false }\n  replication: { sync: [mine] }", "your own `sync`"),
+        (
+            "port: 5432 }",
+            "waitForFencing: false }\n  volumes: { data: { path: /srv/orders, device: /dev/disk/by-id/wwn-1 } }",
+            "it has `volumes`",
+        ),
         ("  files:", "  promoteIf: [mine]\n  files:", "replaces `promoteIf`"),
         ("  files:", "  replication: { minInSync: 2 }\n  files:", "could never write"),
         ("port: 5432 }", "synchronous: false }\n  replication: { minInSync: 1 }", "needs synchronous"),

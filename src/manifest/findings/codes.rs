@@ -272,7 +272,7 @@ codes! {
     UnusableValue = 577 Warning "a value that does not work in its field"
         "The value is well-formed, but will fail on the nodes: a link-local address without an interface, a network or broadcast address, a template expression in `health`, a loopback address in the `health` of a guest, or a CPU model of another tool."
     StatelessWithData = 578 Error "a stateless service that has data"
-        "A stateless service starts on another node while its previous copy may still run. Two copies of a service with a volume, a disk or a promoted role would destroy data, so such a service needs fencing."
+        "A stateless service starts on another node while its previous copy may still run. Two copies of a service with a volume, a disk or a promoted role would destroy data, so such a service needs fencing. The exception is a synchronous PostgreSQL with hafen's own commands, whose `database` may have `waitForFencing: false`."
     StatelessWithoutMajority = 579 Error "a stateless service in a cluster of two voters"
         "The addresses of a stateless service stay only while a majority of the voters renews the lease of their node. With two voters, the loss of either would remove them. A witness can be any small machine, because it runs no services."
     UnusualProtocol = 580 Warning "a protocol that contradicts a well-known port"

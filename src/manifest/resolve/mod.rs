@@ -86,7 +86,7 @@ fn add_services(spec: &mut Spec, tree: &DocumentTree, topology: &ResourceTopolog
             spec.depths.insert(id.clone(), depths);
         }
         if let Some(mut resource) = resolve_resource(raw, &settings, &spec.cluster, position_by_name[id.as_str()]) {
-            if raw.is_stateless() {
+            if !raw.waits_for_fencing() {
                 resource.requires = Requires::Quorum;
                 // Another node takes over whatever this one does, so a default of the Cluster cannot keep it running.
                 if resource.quorum_loss != QuorumLoss::Fence {

@@ -89,7 +89,8 @@ pub struct Spec {
     /// The Balancers and gates, stored in an extension section (`state::sections`).
     #[serde(skip)]
     pub balancing: Balancing,
-    /// The resources with `stateless: true`, stored in an extension section (`state::sections`).
+    /// The resources with `stateless: true` or `waitForFencing: false`, stored in an extension section
+    /// (`state::sections`).
     #[serde(skip)]
     pub stateless: BTreeSet<ResourceId>,
 }

@@ -89,9 +89,18 @@ pub struct Database {
 }
 
 impl Database {
+    fn id(&self) -> &str {
+        self.settings_file.trim_start_matches("/etc/").trim_end_matches("/settings.conf")
+    }
+
     /// The generated script that runs hafen's program for this database.
     pub fn launcher(&self) -> String {
-        format!("/usr/local/sbin/{}", self.settings_file.trim_start_matches("/etc/").trim_end_matches("/settings.conf"))
+        format!("/usr/local/sbin/{}", self.id())
+    }
+
+    /// The file in which the daemon gives that program the addresses of the primary.
+    pub fn primary_file(&self) -> String {
+        format!("{}/{}.primary", DatabaseEngine::PROGRAM_DIR, self.id())
     }
 
     /// Whether its program has the commands `repair` and `recovery-advances`.

@@ -2,6 +2,7 @@
 //!
 //! The checkers compare those histories with what clients were told. They do not rely on the log's record of replicas.
 
+mod expired_primaries;
 #[cfg(test)]
 mod tests;
 
@@ -10,7 +11,7 @@ use crate::world::agents::{ServiceId, instance_service_id};
 use crate::world::{Sim, SimEvent};
 use hafen_model::{ActionKind, AgentRequest, FileSet, NodeId, Replication, ResourceId, SyncMeasurement};
 use hafen_reconcile::NodeEvent;
-use hafen_state::Feature;
+use hafen_state::{Feature, PrimaryToFollow};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub fn synchronous(min_in_sync: usize) -> Replication {
@@ -52,6 +53,8 @@ pub struct WriteHistories {
     histories: Vec<History>,
     /// The hosts for which the commits of a host wait. Without an entry, they wait for the first `sync`.
     awaited_hosts: BTreeMap<usize, Vec<usize>>,
+    /// What the daemon of each host has last told its replica, with the boot in which it did.
+    primaries_to_follow: BTreeMap<usize, (u64, PrimaryToFollow)>,
     last_write: u32,
     /// What clients were told under `sync`.
     acknowledged: History,
@@ -91,10 +94,13 @@ impl Sim {
 
     /// Sends the history of the primary to the replicas that follow it, and returns those.
     fn replicate_history(&mut self, primary: usize) -> Vec<usize> {
+        self.update_primaries_to_follow();
         let Some(data) = &self.write_histories else { return Vec::new() };
         let history = data.histories[primary].clone();
         let mut hosts = Vec::from_iter(0..self.hosts.len());
-        hosts.retain(|host| *host != primary && self.is_replicating(&data.service_id, *host, primary));
+        hosts.retain(|host| {
+            *host != primary && self.is_replicating(&data.service_id, *host, primary) && self.may_follow(*host, primary)
+        });
         if let Some(data) = &mut self.write_histories {
             for host in &hosts {
                 data.histories[*host].clone_from(&history);
@@ -111,17 +117,31 @@ impl Sim {
         if !is_promised {
             data.acknowledged.clear();
         }
-        if !data.histories[primary].starts_with(&data.acknowledged) {
-            let message = format!("the primary on n{} lacks acknowledged writes", primary + 1);
-            return self.report_violation(Invariant::ReplicaData, message);
+        self.check_has_acknowledged_writes(primary);
+        if self.write_and_replicate(primary) && is_promised {
+            self.acknowledge_writes(primary);
         }
+    }
+
+    fn check_has_acknowledged_writes(&mut self, primary: usize) {
+        if self.write_histories.as_ref().is_some_and(|data| !data.histories[primary].starts_with(&data.acknowledged)) {
+            let message = format!("the primary on n{} lacks acknowledged writes", primary + 1);
+            self.report_violation(Invariant::ReplicaData, message);
+        }
+    }
+
+    /// Returns whether all replicas for which the commit waits have confirmed it.
+    fn write_and_replicate(&mut self, primary: usize) -> bool {
+        let Some(data) = &mut self.write_histories else { return false };
         data.last_write += 1;
         data.histories[primary].push(data.last_write);
+        let awaited_hosts = data.awaited_hosts.get(&primary).cloned();
         let receivers = self.replicate_history(primary);
-        if let Some(data) = &mut self.write_histories
-            && is_promised
-            && data.awaited_hosts.get(&primary).is_some_and(|hosts| hosts.iter().all(|host| receivers.contains(host)))
-        {
+        awaited_hosts.is_some_and(|hosts| hosts.iter().all(|host| receivers.contains(host)))
+    }
+
+    fn acknowledge_writes(&mut self, primary: usize) {
+        if let Some(data) = &mut self.write_histories {
             data.acknowledged.clone_from(&data.histories[primary]);
         }
     }
@@ -191,6 +211,7 @@ impl Sim {
                 service_id: service_id.clone(),
                 histories: vec![History::new(); self.hosts.len()],
                 awaited_hosts: BTreeMap::new(),
+                primaries_to_follow: BTreeMap::new(),
                 last_write: 0,
                 acknowledged: History::new(),
                 given_up: BTreeSet::new(),

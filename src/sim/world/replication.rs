@@ -76,6 +76,7 @@ impl DatabaseReplica {
 impl Sim {
     /// Simulates one write on every primary, and replicates it to the replicas that the primary can reach.
     pub fn write_to_databases(&mut self) {
+        self.write_to_expired_primaries();
         let service_ids: Vec<ServiceId> = self.databases.0.keys().cloned().collect();
         for service_id in service_ids {
             if let Some(primary_host) = self.primary_of(&service_id) {

@@ -1,7 +1,7 @@
 //! Ends the claim of a failed stateless service that cannot be stopped, on a node that cannot be fenced.
 //!
 //! Nothing else could end that claim, and a second copy of the process destroys nothing. An address is never given up
-//! like this, so it moves only after its own stop.
+//! like this, so it moves only after its own stop. Nor is a database, which may be writing without a replica.
 
 use crate::apply::ApplyContext;
 use crate::{AlarmCause, Claim, ClaimKey, FailureKind, Feature, State};
@@ -37,6 +37,7 @@ impl State {
         had_failed
             && !has_fencing
             && self.is_stateless(resource)
+            && spec.files.sync_command(resource).is_none()
             && self.current_definitions.get(resource) == Some(&claim.definition)
             && !self.is_unmanaged_on(resource, &key.node)
             && self.floating_address_of(claim).is_none()

@@ -4,6 +4,7 @@
 use crate::apply::ApplyContext;
 use crate::overrides::reason_suffix;
 use crate::{EventKind, Feature, Refusal, State};
+use hafen_model::planted::{Planted, planted};
 use hafen_model::{InstanceId, NodeId, ResourceId, Role, Spec};
 use std::sync::Arc;
 
@@ -30,6 +31,17 @@ impl State {
         if let Some((key, _)) = self.claims_of(resource).find(|(_, claim)| claim.may_be_promoted()) {
             let message = format!("{resource} may still be the primary on {} and accept writes there", key.node);
             return Err(Refusal::NotAllowed { reason: message });
+        }
+        if let Some(other) = self.node_with_expired_primary(resource)
+            && !planted(Planted::LossAcceptedBesideExpiredPrimary)
+        {
+            let advice = if self.is_online(other) {
+                "it must stop there first".to_owned()
+            } else {
+                format!("make sure that {other} is off, then run `hafen fence confirm {other} --reason WHY`")
+            };
+            let message = format!("{resource} may still be the primary on {other} and accept writes there; {advice}");
+            return Err(Refusal::not_allowed(message));
         }
         // With an empty record, all other nodes count as diverged, and keep their data.
         let previous_record = self.primaries.entry(resource.clone()).or_default().clone();
@@ -89,7 +101,9 @@ impl State {
         for resource in resources {
             let is_promoted =
                 self.claim_on(&resource, surviving_node).is_some_and(|claim| claim.role == Role::Promoted);
-            let is_still_primary = is_promoted && self.are_claims_valid_after_recover(surviving_node);
+            // A lease, too, can end a claim without a reboot.
+            let is_still_primary =
+                is_promoted && self.are_claims_valid_after_recover(surviving_node) && !self.is_stateless(&resource);
             let Some(primary_record) = self.primaries.get_mut(&resource) else { continue };
             let node = primary_record.node.take_if(|node| is_still_primary && node == surviving_node);
             primary_record.forget_current_replicas();

@@ -4,10 +4,13 @@
 //! acknowledged writes, however long it has been away. The primary's node keeps the invariant
 //! (`reconcile::replication::sync`), and relies on one rule of this module: a report is refused if another one, or a
 //! promotion, was accepted after its command began.
+//!
+//! So a primary that has lost its claim, and still runs, waits for its successor. That never confirms a commit to it
+//! again, because a replica follows only [`State::primary_to_follow`].
 
 use super::primaries::{mark_in_sync, mark_out_of_sync};
 use crate::apply::ApplyContext;
-use crate::{Phase, PrimaryRecord, Refusal, State};
+use crate::{Feature, Phase, PrimaryRecord, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, LogIndex, NodeId, ReplicaLags, ResourceId};
 use serde::{Deserialize, Serialize};
@@ -35,6 +38,15 @@ pub struct SyncReport {
     /// The replicas for which commits wait, and that have all earlier ones.
     pub caught_up: BTreeSet<NodeId>,
     pub lags: ReplicaLags,
+}
+
+/// The server that a replica may follow, rewind from and copy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PrimaryToFollow {
+    Nobody,
+    On(NodeId),
+    /// Any that answers as a primary, as before the upgrade is finished.
+    Any,
 }
 
 impl PrimaryRecord {
@@ -76,6 +88,21 @@ impl PrimaryRecord {
 }
 
 impl State {
+    pub fn primary_to_follow(&self, resource: &ResourceId) -> PrimaryToFollow {
+        if !self.has(Feature::UnfencedDatabases) || planted(Planted::ReplicaFollowsAnyPrimary) {
+            return PrimaryToFollow::Any;
+        }
+        self.node_with_promoted_claim(resource).cloned().map_or(PrimaryToFollow::Nobody, PrimaryToFollow::On)
+    }
+
+    /// A promotion counts from its beginning, so that the replicas connect as soon as it accepts writes. If a probe has
+    /// found a second primary, this is the recorded one.
+    pub fn node_with_promoted_claim<'a>(&'a self, resource: &'a ResourceId) -> Option<&'a NodeId> {
+        let last_primary = self.primaries.get(resource).and_then(|record| record.node.as_ref());
+        let primaries = self.claims_of(resource).filter(|(_, claim)| claim.may_be_promoted());
+        primaries.map(|(key, _)| &key.node).max_by_key(|node| last_primary == Some(node))
+    }
+
     /// The nodes whose replicas run and are set up to follow the last primary. That may be one of them after a demotion.
     pub fn following_replicas(&self, resource: &ResourceId) -> BTreeSet<NodeId> {
         let mut nodes = BTreeSet::new();

@@ -1,4 +1,5 @@
-//! The claims of `stateless` services, which end when the lease of their node expires.
+//! The claims of `stateless` services and of databases with `waitForFencing: false`, which end when the lease of their
+//! node expires.
 //!
 //! This is the same lease as that of a watchdog, with another duration. Its expiry does not end the node's boot: the node
 //! stays suspect, and keeps its other claims. When it returns, it gets the expired claims back in the phase `Stopping`,
@@ -6,7 +7,7 @@
 //!
 //! Invariants:
 //! - a claim is leased only if its node has limited the lifetime of its address. The node knows that from the grant, or
-//!   has reported it since. A claim without an address needs neither;
+//!   has reported it since. Only an address or a database needs that;
 //! - no expiry ends a claim that hafen does not manage. Such a claim stays leased only if its node was lost before;
 //! - a stored `ttl` is never shorter than the one that the node uses. The log raises it, and only the node lowers it;
 //! - a suspicion ends only by a command that was decided after the expiry.
@@ -16,7 +17,7 @@ use crate::event::counted;
 use crate::{Claim, ClaimKey, EventKind, Feature, Membership, Phase, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::stateless::lease_ttl;
-use hafen_model::{BootId, Epoch, FailureDetection, Incarnation, LogIndex, NodeId, ResourceId, Spec};
+use hafen_model::{BootId, Epoch, FailureDetection, Incarnation, LogIndex, NodeId, ResourceId, Role, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -158,6 +159,30 @@ impl State {
         self.leases.values().filter_map(|lease| lease.expiry.as_ref()).flat_map(|expiry| &expiry.claims)
     }
 
+    /// A node on which this resource may still run as a primary, although no claim says so.
+    pub fn node_with_expired_primary(&self, resource: &ResourceId) -> Option<&NodeId> {
+        let record = self.primaries.get(resource).filter(|record| !record.demoted);
+        let last_primary = record.and_then(|record| record.node.as_ref());
+        // A claim keeps the old name of a renamed service.
+        let may_be_last_primary = |key: &ClaimKey| {
+            let name = &key.instance.resource;
+            last_primary == Some(&key.node) && (name == resource || !self.current_definitions.contains_key(name))
+        };
+        for (key, claim) in self.expired_claims() {
+            if claim.may_be_promoted() && (key.instance.resource == *resource || may_be_last_primary(key)) {
+                return Some(&key.node);
+            }
+        }
+        // Its node has got the claim back, and has yet to stop it.
+        let (key, _) = self.claims_on(last_primary?).find(|(key, claim)| {
+            claim.phase == Phase::Stopping
+                && claim.found_by_probe
+                && claim.role == Role::Unpromoted
+                && may_be_last_primary(key)
+        })?;
+        self.has(Feature::UnfencedDatabases).then_some(&key.node)
+    }
+
     pub(crate) fn apply_lease_command(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -227,12 +252,18 @@ impl State {
                 keys.push(key.clone());
             }
         }
+        let consequence = if keys.iter().any(|key| self.claims[key].may_be_promoted()) {
+            "; its primary may still run there, and no replica follows it any more"
+        } else if keys.is_empty() {
+            ""
+        } else {
+            "; its stateless services can now be recovered"
+        };
         self.expire_claims(name, &keys, ctx.index);
         // The leader may have proposed to clear this suspicion, without knowing whether the node learns of the expiry.
         if let Some(node) = self.nodes.get_mut(name) {
             node.renumber_suspicion();
         }
-        let consequence = if keys.is_empty() { "" } else { "; its stateless services can now be recovered" };
         ctx.emit_event(EventKind::Evidence, Some(name), None, format!("the lease of {name} has expired{consequence}"));
         ctx.attach_details_to_last_event(format!(
             "{} released, lease last renewed {waited_ms} ms ago",
@@ -286,7 +317,7 @@ impl State {
                 self.stays_leased(key)
             } else {
                 let is_granted_now = claim.granted_at == ctx.index && !claim.found_by_probe;
-                self.may_be_leased(key, claim) && (is_granted_now || self.needs_no_lease_report(claim))
+                self.may_be_leased(key, claim) && (is_granted_now || self.needs_no_lease_report(key, claim))
             };
             if is_leased {
                 epochs_by_node.entry(key.node.clone()).or_default().insert(claim.epoch);
@@ -307,8 +338,11 @@ impl State {
         self.leases = leases;
     }
 
-    fn needs_no_lease_report(&self, claim: &Claim) -> bool {
-        self.has(Feature::LeasesWithoutReport) && self.floating_address_of(claim).is_none()
+    /// The node of a database must know of its lease, because `hafen recover` may continue with that node's log.
+    fn needs_no_lease_report(&self, key: &ClaimKey, claim: &Claim) -> bool {
+        self.has(Feature::LeasesWithoutReport)
+            && self.floating_address_of(claim).is_none()
+            && self.spec().is_none_or(|spec| spec.files.sync_command(&key.instance.resource).is_none())
     }
 
     /// Ends the claims that the expiry had to leave, for example at the end of a maintenance.
@@ -318,7 +352,8 @@ impl State {
         }
         let mut keys = Vec::new();
         for (key, claim) in self.claims_on(name) {
-            if self.may_be_leased(key, claim) && (self.is_claim_leased(key, claim) || self.needs_no_lease_report(claim))
+            if self.may_be_leased(key, claim)
+                && (self.is_claim_leased(key, claim) || self.needs_no_lease_report(key, claim))
             {
                 keys.push(key.clone());
             }
@@ -352,7 +387,10 @@ impl State {
             return;
         }
         for (key, expired_claim) in expiry.claims {
+            // Otherwise it would count as a second primary, which is in sync and needs no `rejoin`.
+            let is_demoted = expired_claim.role == Role::Promoted && !planted(Planted::ExpiredPrimaryReturnsPromoted);
             let claim = Claim {
+                role: if is_demoted { Role::Unpromoted } else { expired_claim.role },
                 incarnation: incarnation.clone(),
                 epoch: self.next_epoch(),
                 phase: Phase::Stopping,

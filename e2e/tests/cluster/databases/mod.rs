@@ -14,3 +14,4 @@ mod routine;
 mod total_loss;
 mod unhealthy_primaries;
 mod waiting_commits;
+mod without_fencing;

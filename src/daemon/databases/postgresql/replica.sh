@@ -7,6 +7,35 @@ end_of_wal() {
         WHERE pg_last_wal_receive_lsn() IS NOT NULL OR current_setting('primary_conninfo') = ''" | grep .
 }
 
+follow_named_primary() {
+    is_replica || return 0
+    write_primary_setting
+    [ -e "$run_files.primary-changed" ] && is_ready || return 0
+    # hafen 0.4 has started this server.
+    grep -qsxF "$INCLUDE_PRIMARY_SETTING" "$run_files.sync.conf" ||
+        echo "$INCLUDE_PRIMARY_SETTING" >>"$run_files.sync.conf"
+    reload_primary_setting
+}
+
+# The lock keeps a change that comes in between from being forgotten.
+reload_primary_setting() (
+    exec 7>"$run_files-primary.lock"
+    flock 7
+    kill -HUP "$(server_pid)"
+    rm -f "$run_files.primary-changed"
+)
+
+# A primary that has lost its lease may still run, and would make the position obsolete. The process that would end the
+# connection may be waiting for a query.
+has_disconnected() {
+    follow_named_primary
+    [ -z "$(named_primary)" ] || return 0
+    is_true "current_setting('primary_conninfo') ~ '^(host=/nonexistent |\$)'" || return
+    local receiver
+    receiver=$(sql -c 'SELECT pid FROM pg_stat_wal_receiver') || return
+    [ -z "$receiver" ] || ! kill "$receiver"
+}
+
 position() {
     has_data || fail "this node has no copy of the database"
     if is_shutting_down; then
@@ -15,6 +44,8 @@ position() {
     fi
     is_replica || fail "this server is a primary"
     grep -qsE '^(ready|standby) *$' "$pid_file" || fail "the server is recovering"
+    # The user's own `primary_conninfo` may be in effect.
+    within 2 has_disconnected || true
     wait_until end_of_wal
 }
 
@@ -24,6 +55,7 @@ in_sync() {
     local answer position token sender
     sender=$(sql -c "SELECT sender_host FROM pg_stat_wal_receiver WHERE status = 'streaming'")
     [ -n "$sender" ] || fail "the replica does not follow the primary"
+    look_up_primary
     answer=$(primary="$primary host=$sender" sql_on_primary "SELECT pg_current_wal_flush_lsn(), $TOKEN")
     read -r position token <<<"$answer"
     within 1 is_true "flushed_lsn >= '$position' FROM pg_stat_wal_receiver" || fail "the replica is behind the primary"
@@ -81,9 +113,13 @@ drop_former_slots() {
 }
 
 # A replica connects and copies without help.
-keep_replicating() { sleep 2; }
+keep_replicating() {
+    follow_named_primary
+    sleep 2
+}
 
 repair_server() {
+    follow_named_primary
     if [ -e "$run_files.promoted" ]; then
         # pg_rewind learns of a promotion only from a checkpoint. That would delay the first `sync`, so it comes later.
         sleep 2

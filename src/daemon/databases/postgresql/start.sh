@@ -12,8 +12,6 @@ export PGOPTIONS='-c synchronous_commit=local -c statement_timeout=0 -c wal_send
 PGOPTIONS+=' -c default_transaction_isolation=read\ committed'
 # Otherwise a function of an application could take the place of a built-in one, and run as the superuser.
 PGOPTIONS+=' -c search_path=pg_catalog'
-primary="host=${peers// /,} user=replication dbname=postgres connect_timeout=2 target_session_attrs=primary"
-primary+=" keepalives_idle=5 keepalives_interval=2 keepalives_count=5"
 # An upgrade of the packages may have replaced the libraries that a running server would load, as for JIT or PL/pgSQL.
 PGOPTIONS+=' -c jit=off'
 # The slots that this server had as a primary.
@@ -46,9 +44,39 @@ sleep_while() {
     done
 }
 
+# An empty list would mean the local server.
+primary_hosts() { primary_addresses | tr ' ' , | grep . || echo /nonexistent; }
+
+# Sets `primary`, which then stays the same during a rewind or a copy.
+look_up_primary() {
+    primary="host=$(primary_hosts) user=replication dbname=postgres connect_timeout=2 target_session_attrs=primary"
+    primary+=" keepalives_idle=5 keepalives_interval=2 keepalives_count=5"
+}
+
+# It overrides the hosts in postgresql.conf, which are all peers. A node can go back to hafen 0.4 only while it is empty.
+primary_setting() {
+    [ "$(named_primary)" != any ] || return 0
+    sed -nE "s|^(primary_conninfo = 'host=)[^ ]*|\1$(primary_hosts)|p" "$etc/postgresql.conf"
+}
+INCLUDE_PRIMARY_SETTING="include_if_exists = '$run_files.primary.conf'"
+
+write_primary_setting() (
+    local setting
+    exec 7>"$run_files-primary.lock"
+    flock 7
+    setting=$(primary_setting)
+    if [ "$setting" != "$(cat "$run_files.primary.conf" 2>/dev/null)" ]; then
+        touch "$run_files.primary-changed"
+        echo "$setting" >"$run_files.primary.new"
+        mv "$run_files.primary.new" "$run_files.primary.conf"
+    fi
+)
+
 # A new node may be allowed as a client before the primary has loaded the rule that lets it replicate.
 primary_answers() {
-    [ -n "$peers" ] && sql_on_primary 'SELECT 1' >/dev/null &&
+    look_up_primary
+    [[ $primary != host=/* ]] || ! echo "the cluster has no primary" >&2 || return
+    sql_on_primary 'SELECT 1' >/dev/null &&
         run_psql -d "$primary replication=true" -c IDENTIFY_SYSTEM >/dev/null
 }
 runs_on() { pg_isready -q -t 2 -h "$1" || [ $? != 2 ]; }
@@ -135,6 +163,7 @@ exec_server() {
         rm -f "$run_files".hafen_*
         touch "$run_files.requires-token"
     fi
+    write_primary_setting
     # Until the first `sync`, commits wait for all replicas.
     # shellcheck disable=SC2086 # This is a list of names.
     write_sync_settings "$(sync_settings $other_nodes)"

@@ -56,6 +56,7 @@ standby_names() {
 # Usage: sync_settings NODE... A logical consumer must not get what the next primary may lack.
 sync_settings() {
     local name slots=''
+    echo "$INCLUDE_PRIMARY_SETTING"
     echo "synchronous_standby_names = '$(standby_names "$@")'"
     [ -e "$run_files.syncs-slots" ] || return 0
     for name in "$@"; do slots+=$(slot_name "$name"),; done
@@ -83,7 +84,7 @@ load_sync_settings() {
     local settings
     settings=$(sync_settings "$@")
     if [ "$settings" != "$(cat "$run_files.sync.conf" 2>/dev/null)" ]; then
-        grep -qs ANY "$run_files.sync.conf" || touch "$run_files.unconfirmed"
+        grep -qs "= 'ANY " "$run_files.sync.conf" || touch "$run_files.unconfirmed"
         touch "$run_files.changed"
         write_sync_settings "$settings"
     fi

@@ -15,6 +15,7 @@ use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::topology::ResourceTopology;
 use crate::resolve::{InheritedSettingsChain, lease_timing};
+use crate::schema::raw::RawDatabase;
 use crate::schema::raw::{RawFencingDevice, RawNode};
 use hafen_model::watchdog::{MIN_WATCHDOG_VOTERS, WATCHDOG_AGENT};
 use hafen_model::{AgentMetadata, Kind, NodeRole, QuorumLoss, duration, non_power_fencing_method};
@@ -163,7 +164,7 @@ fn check_fencing_policy(tree: &DocumentTree, report: &mut FindingReport) -> bool
 }
 
 fn has_only_stateless_services(tree: &DocumentTree) -> bool {
-    tree.resources().next().is_some() && tree.resources().all(|(_, raw)| raw.is_stateless())
+    tree.resources().next().is_some() && tree.resources().all(|(_, raw)| !raw.waits_for_fencing())
 }
 
 /// Reports nodes that have no fencing devices, but may run a resource that another node would have to take over.
@@ -178,7 +179,7 @@ fn check_nodes_without_fencing(tree: &DocumentTree, topology: &ResourceTopology,
         }
     }
     let voter_count = tree.nodes().filter(|(_, node)| node.role().votes()).count();
-    for (resource, _) in tree.resources().filter(|(_, raw)| !raw.is_stateless()) {
+    for (resource, raw) in tree.resources().filter(|(_, raw)| raw.waits_for_fencing()) {
         if unfenced_nodes.is_empty() {
             break;
         }
@@ -202,6 +203,8 @@ fn check_nodes_without_fencing(tree: &DocumentTree, topology: &ResourceTopology,
                 help += &format!("; {OPTIONS_FOR_TWO_NODES}");
             } else if let Some(service) = service_that_may_be_stateless(tree, topology, &resource.name) {
                 help += &format!("; or write `stateless: true` in `{service}` if a second copy of it destroys nothing");
+            } else if raw.database.as_ref().is_some_and(RawDatabase::can_fail_over_by_lease) {
+                help += &format!("; or write `waitForFencing: false` in the `database` of `{}`", resource.name);
             }
             report.add(Code::NoFencing, doc.file, doc.name_span(), message, Some(help));
         }
@@ -251,7 +254,7 @@ fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
     }
     let default_quorum_loss = tree.cluster().and_then(|cluster| cluster.quorum_loss).unwrap_or(QuorumLoss::Stop);
     let eligibility = NodeEligibility::from_tree(tree);
-    for (doc, resource) in tree.resources().filter(|(_, raw)| !raw.is_stateless()) {
+    for (doc, resource) in tree.resources().filter(|(_, raw)| raw.waits_for_fencing()) {
         let quorum_loss = InheritedSettingsChain::for_resource(tree, topology, &doc.name, resource)
             .quorum_loss()
             .unwrap_or(default_quorum_loss);

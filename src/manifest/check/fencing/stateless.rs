@@ -1,10 +1,11 @@
-//! Checks that a service with `stateless` has no data that hafen knows of, and that a majority can end its lease.
+//! Checks that a service with `stateless` has no data that hafen knows of, that a database with `waitForFencing: false`
+//! keeps its commits, and that a majority can end their leases.
 
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::InheritedSettingsChain;
 use crate::resolve::topology::ResourceTopology;
-use crate::schema::raw::RawResource;
+use crate::schema::raw::{RawDatabase, RawResource};
 use hafen_model::spec::address::is_built_in_param;
 use hafen_model::spec::exclusive::GUEST_AGENTS;
 use hafen_model::{AgentRef, Kind, QuorumLoss};
@@ -47,17 +48,25 @@ pub const OPTIONS_FOR_TWO_NODES: &str = "without a BMC or a power switch, use wa
     `pair.disk`, or the fence agent of the hypervisor; or add a witness, and write `stateless: true` in services without data";
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
-    let stateless = Vec::from_iter(tree.resources().filter(|(_, raw)| raw.is_stateless()));
-    let Some((first_doc, _)) = stateless.first() else { return };
-    check_majority(tree, first_doc, report);
+    let leased = Vec::from_iter(tree.resources().filter(|(_, raw)| !raw.waits_for_fencing()));
     let mut addresses_of_services = BTreeSet::new();
-    for (doc, _) in &stateless {
+    for (doc, _) in &leased {
         let count = crate::address::written_addresses(&doc.root).len();
         addresses_of_services.extend((0..count).map(|index| crate::address::address_resource_name(&doc.name, index)));
+        if crate::address::written_read_address(&doc.root).is_some() {
+            addresses_of_services.insert(crate::address::read_address_name(&doc.name));
+        }
     }
-    for (doc, raw) in stateless {
+    if let Some((doc, raw)) = leased.iter().find(|(doc, _)| !addresses_of_services.contains(&doc.name)) {
+        check_majority(tree, doc, &LeaseField::of(raw), report);
+    }
+    for (doc, raw) in leased {
         if !addresses_of_services.contains(&doc.name) {
-            check_data(tree, topology, doc, raw, report);
+            if raw.is_stateless() {
+                check_data(tree, topology, doc, raw, report);
+            } else {
+                check_database(tree, doc, raw, report);
+            }
             check_quorum_loss(tree, topology, doc, raw, report);
         }
         check_address(doc, raw, report);
@@ -65,14 +74,51 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
     }
 }
 
-fn check_majority(tree: &DocumentTree, doc: &ManifestDoc, report: &mut FindingReport) {
+/// The field with which a resource fails over by the lease.
+struct LeaseField {
+    path: &'static [&'static str],
+    name: &'static str,
+    /// The rest of a sentence about the resource.
+    meaning: &'static str,
+}
+
+impl LeaseField {
+    fn of(raw: &RawResource) -> Self {
+        if raw.is_stateless() {
+            return Self { path: &["stateless"], name: "stateless", meaning: "is stateless" };
+        }
+        Self { path: &["database", "waitForFencing"], name: "waitForFencing", meaning: "does not wait for fencing" }
+    }
+}
+
+fn check_majority(tree: &DocumentTree, doc: &ManifestDoc, field: &LeaseField, report: &mut FindingReport) {
     let voter_count = tree.nodes().filter(|(_, node)| node.role().votes()).count();
     if voter_count == 2 && !tree.has_unreadable_documents && !tree.kinds_with_invalid_docs.contains(&Kind::Node) {
-        let message = format!("`{}` is stateless, but one of two voters is no majority", doc.name);
-        let help = "add a Node with `role: Witness`; or remove `stateless`, and fence the two nodes as a `pair` with \
-            watchdogs and `pair.disk`, or with the agent of their hypervisor";
-        report.add(Code::StatelessWithoutMajority, doc.file, doc.span(&["stateless"]), message, Some(help.to_owned()));
+        let message = format!("`{}` {}, but one of two voters is no majority", doc.name, field.meaning);
+        let help = format!(
+            "add a Node with `role: Witness`; or remove `{}`, and fence the two nodes as a `pair` with watchdogs and \
+             `pair.disk`, or with the agent of their hypervisor",
+            field.name
+        );
+        report.add(Code::StatelessWithoutMajority, doc.file, doc.span(field.path), message, Some(help));
     }
+}
+
+fn check_database(tree: &DocumentTree, doc: &ManifestDoc, raw: &RawResource, report: &mut FindingReport) {
+    let reason = if !raw.database.as_ref().is_some_and(RawDatabase::can_fail_over_by_lease) {
+        "it is no synchronous PostgreSQL, so a lost primary could acknowledge commits".to_owned()
+    } else if raw.volumes.as_ref().is_some_and(|volumes| !volumes.is_empty()) {
+        "it has `volumes`".to_owned()
+    } else if let Some(member) = earlier_member_with_data(tree, &doc.name) {
+        format!("it runs on the data of `{member}` in its Group")
+    } else if let Some(name) = crate::databases::expand::replaced_part_of_replication(&doc.root) {
+        format!("your own `{name}` replaces the generated one")
+    } else {
+        return;
+    };
+    let message = format!("`{}` must wait for fencing, because {reason}", doc.name);
+    let help = "remove `waitForFencing`, and give its nodes fencing devices".to_owned();
+    report.add(Code::StatelessWithData, doc.file, doc.span(LeaseField::of(raw).path), message, Some(help));
 }
 
 fn check_data(
@@ -137,9 +183,10 @@ fn check_quorum_loss(
 ) {
     let settings = InheritedSettingsChain::for_resource(tree, topology, &doc.name, raw);
     if let Some(policy @ (QuorumLoss::Freeze | QuorumLoss::Demote)) = settings.quorum_loss() {
-        let message = format!("`quorumLoss: {policy:?}` has no effect on `{}`, which is stateless", doc.name);
+        let field = LeaseField::of(raw);
+        let message = format!("`quorumLoss: {policy:?}` has no effect on `{}`, which {}", doc.name, field.meaning);
         let help = "write `quorumLoss: Stop` in this document".to_owned();
-        report.add(Code::NoEffect, doc.file, doc.span(&["stateless"]), message, Some(help));
+        report.add(Code::NoEffect, doc.file, doc.span(field.path), message, Some(help));
     }
 }
 

@@ -148,6 +148,9 @@ documents! {
         /// A floating address for readers, such as `192.0.2.11/24`. It is on a replica that keeps up with the primary, or
         /// else on the primary.
         read_address: Option<String>,
+        /// With false, a replica that is in sync takes over from a lost primary that could not be fenced; default true.
+        /// Only for synchronous PostgreSQL.
+        wait_for_fencing: Option<bool>,
     }
 
     /// How hafen controls the replication of a promotable resource.
@@ -398,5 +401,10 @@ impl RawOperations {
 impl RawResource {
     pub fn is_stateless(&self) -> bool {
         self.stateless == Some(true)
+    }
+
+    /// False if it fails over when the lease of its node has expired.
+    pub fn waits_for_fencing(&self) -> bool {
+        !self.is_stateless() && self.database.as_ref().is_none_or(|database| database.wait_for_fencing != Some(false))
     }
 }

@@ -199,7 +199,12 @@ impl<'a> RootCauseFinder<'a> {
                 .iter()
                 .position(|(unpromoted, _)| unpromoted.resource.as_str() == resource_of(name))
         {
-            return RootCause::Unpromoted(position);
+            // Nothing helps until that node is back or off.
+            let expired_node = self.detector.input.state.node_with_expired_primary(&resource_of(name).into());
+            return match expired_node.and_then(|node| self.lost_nodes.get(node.as_str())) {
+                Some(node) => RootCause::Node(&node.name),
+                None => RootCause::Unpromoted(position),
+            };
         }
         let lost_node = match &current_row.verdict.held_up {
             HeldUp::Node { name, .. } => self.lost_nodes.get(name.as_str()),

@@ -101,6 +101,11 @@ fn node_notes(input: &StatusInput<'_>, name: &NodeId) -> Vec<String> {
             notes.push(format!("version {}", member.version));
         }
     }
+    for resource in input.state.primaries.keys() {
+        if input.state.node_with_expired_primary(resource) == Some(name) {
+            notes.push(format!("a previous primary of {resource} may still run there"));
+        }
+    }
     let scope = OverrideScope::Node(name.clone());
     for override_ in input.state.overrides.values().filter(|override_| override_.scope == scope) {
         notes.push(override_note(&override_.kind));

@@ -262,6 +262,11 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
     } else {
         (None, Feature::FileSets)
     };
+    let (stateless_setting, stateless_feature) = if stateless.iter().any(|name| files.sync_command(name).is_some()) {
+        ("`waitForFencing: false`", Feature::UnfencedDatabases)
+    } else {
+        ("`stateless`", Feature::StatelessServices)
+    };
     let (notify_setting, notify_feature) = if notify.has_custom_requests() {
         ("`provider`, `body`, `headers` or `tokenFile` in `notify`", Feature::WebhookRequests)
     } else {
@@ -291,8 +296,8 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
         },
         Row { setting: Some("`volumes`"), ..row("volumes", Feature::Volumes, Export::AsSection, Value(volumes)) },
         Row {
-            setting: Some("`stateless`"),
-            ..row("stateless", Feature::StatelessServices, Export::AsSection, Value(stateless))
+            setting: Some(stateless_setting),
+            ..row("stateless", stateless_feature, Export::AsSection, Value(stateless))
         },
         Row { setting: guests_setting, ..row("guests", guests_feature, Export::AsFields, Value(guests)) },
         Row { setting: files_setting, ..row("files", files_feature, Export::AsFields, Value(files)) },

@@ -1,5 +1,7 @@
 //! Properties of `sync` and `position`. The checkers also watch each of these runs.
 
+mod without_fencing;
+
 use super::*;
 use crate::commits::{ManifestChange, cluster_spec, with_replication};
 use crate::faults::{FOREVER_MS, Fault};
@@ -10,7 +12,11 @@ use hafen_state::{OverrideKind, OverrideScope, Phase};
 
 /// The primary is on n1, the other replicas are on n2 and n3, and two more nodes vote.
 fn converged_sim(replication: Replication) -> Sim {
-    let mut sim = Sim::new(&Schedule::without_faults(0, with_replication(&cluster_spec(0, 5), replication)));
+    converged_sim_of(with_replication(&cluster_spec(0, 5), replication))
+}
+
+fn converged_sim_of(spec: hafen_model::Spec) -> Sim {
+    let mut sim = Sim::new(&Schedule::without_faults(0, spec));
     run_until_condition(&mut sim, |sim| sim.convergence_problem().is_none() && in_sync(sim) == ["n2", "n3"]);
     run_for(&mut sim, 1_000);
     assert_eq!(sim.database_primary(), Some(0));
