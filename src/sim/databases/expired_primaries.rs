@@ -29,7 +29,8 @@ impl Sim {
         let is_named = match primary_to_follow {
             PrimaryToFollow::Nobody => false,
             PrimaryToFollow::On(node) => *node == self.hosts[primary].name,
-            PrimaryToFollow::Any => true,
+            // It takes the first that answers.
+            PrimaryToFollow::Any => !(0..primary).any(|other| self.runs_promoted_database(other)),
         };
         is_named && *boot_count == self.hosts[host].boot_count && !self.runs_promoted_database(host)
     }
