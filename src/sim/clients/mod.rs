@@ -52,6 +52,8 @@ struct WatchedService {
     answered_at_ms: u64,
     /// When it last answered, or had an excuse not to.
     justified_at_ms: u64,
+    /// The longest recovery time since then. A rollback clears the failures for whose retry it has waited.
+    recovery_time_ms: u64,
     /// When it was last seen down, after an answer.
     failed_at_ms: Option<u64>,
     /// It has come with a commit that removed a running service.
@@ -207,10 +209,11 @@ impl Sim {
             self.trace_step(|| format!("{name} is down; excuse: {excuse:?}"));
         }
         if excuse.is_some() {
-            service.justified_at_ms = self.now_ms;
+            (service.justified_at_ms, service.recovery_time_ms) = (self.now_ms, 0);
         }
+        service.recovery_time_ms = service.recovery_time_ms.max(self.recovery_time_ms());
         let since_ms = service.justified_at_ms.max(self.last_event_at_ms());
-        if !service.is_reported && self.now_ms > since_ms + self.recovery_time_ms() {
+        if !service.is_reported && self.now_ms > since_ms + service.recovery_time_ms {
             service.is_reported = true;
             self.report_finding(Finding::StaysDown { resource: name.clone(), duration_ms: self.now_ms - since_ms });
         }
