@@ -465,8 +465,9 @@ pub fn is_fence_attempt_in_progress(ctx: &PlanContext<'_>, attempt: &FenceAttemp
 
 /// Chooses the executor, the node that runs the fence agents.
 ///
-/// It is never the node to be fenced. The criteria, most important first: the node need not be fenced itself; it did
-/// not fail with this fencing level last time; its checks of these devices pass; it is no witness; it holds few claims.
+/// It is never the node to be fenced. The criteria, most important first: the leader hears the node; it need not be
+/// fenced itself; it did not fail with this fencing level last time; its checks of these devices pass; it is no
+/// witness; it holds few claims.
 fn choose_fence_executor(
     ctx: &PlanContext<'_>,
     node_dependants: &NodeDependants<'_>,
@@ -483,6 +484,7 @@ fn choose_fence_executor(
                 .state
                 .is_some_and(|state| devices.iter().any(|device| state.bad_devices.contains_key(device)));
             (
+                ctx.silent_nodes.contains(node),
                 node_info.fence_reason.is_some(),
                 failed_executor == Some(node_info.id),
                 has_failed_checks,
@@ -544,6 +546,16 @@ mod tests {
         assert!(is_fenced(&cluster));
         cluster.add_override(OverrideScope::Resource("db".into()), OverrideKind::Maintenance);
         assert!(!is_fenced(&cluster));
+    }
+
+    #[test]
+    fn a_node_that_the_leader_does_not_hear_fences_nobody() {
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["db"]).add_running(&["db@n2"]).suspect("n2");
+        for (silent_node, executor) in [("n1", "n3"), ("n3", "n1")] {
+            let plan = crate::assign_avoiding_silent_nodes(&cluster.spec, &cluster.state, &[silent_node.into()].into());
+            assert_eq!(plan.fence[0].executor.as_str(), executor);
+        }
     }
 
     #[test]
