@@ -258,6 +258,12 @@ fn problem_in_condition(
         ServiceCondition::Down(DownCause::NotRunning) if spec.clone_of(name).is_some() => {
             return problem_of_failed_clone(spec, state, name);
         }
+        // Its node was lost while it failed, started or stopped.
+        ServiceCondition::Down(DownCause::NotRunning)
+            if state.claims_of(name).any(|(key, _)| state.is_suspect(&key.node)) =>
+        {
+            return Some(Problem::NotYet);
+        }
         // The verdicts say why a resource does not run.
         ServiceCondition::Serving | ServiceCondition::Down(DownCause::TargetRole | DownCause::NotRunning) => {
             return None;

@@ -118,7 +118,7 @@ impl TrialTracker {
             Trial::Off | Trial::Passed { .. } => false,
         };
         // After a stall, the reports of the nodes have yet to arrive.
-        if is_stable && is_confirmed_by_health && !cx.has_recently_stalled() {
+        if is_stable && is_confirmed_by_health && !cx.has_recently_stalled() && are_claim_holders_heard(cx) {
             return Some(Command::Confirm { leader: Some(leader), revision, by: "healthy".into() });
         }
 
@@ -187,6 +187,17 @@ impl TrialTracker {
             }
         }
     }
+}
+
+/// The log shows the services of a lost node as running until that node is suspect.
+fn are_claim_holders_heard(cx: &Context) -> bool {
+    for (name, node) in cx.state.nodes.iter().filter(|(name, _)| *name != cx.node() && cx.state.is_online(name)) {
+        let is_heard = cx.contacts.is_boot_heard(name, &node.incarnation.boot, cx.suspect_after() / 2);
+        if !is_heard && cx.state.claims_on(name).next().is_some() {
+            return false;
+        }
+    }
+    true
 }
 
 /// A service that was restarted after a failure looks healthy until its next monitor, which may find the same again.

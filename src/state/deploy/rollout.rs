@@ -300,10 +300,20 @@ impl State {
 
     /// The version may be that of an earlier commit, whose trial a new one has cut short.
     fn has_unconfirmed_version(&self, spec: &Spec, resource: &ResourceId) -> bool {
-        self.has(Feature::VerifiedTurns)
-            && spec.cluster.confirmation.is_some()
-            && (self.last_good_spec().is_some_and(|last_good| !spec.runs_resource_identically(last_good, resource))
-                || self.has(Feature::TrialsAskClients) && self.is_affected_by(spec, resource))
+        if !self.has(Feature::VerifiedTurns) || spec.cluster.confirmation.is_none() {
+            return false;
+        }
+        let asks_clients = self.has(Feature::TrialsAskClients);
+        match (self.last_good_spec(), &self.rollout.trial) {
+            (Some(last_good), _) => {
+                !spec.runs_resource_identically(last_good, resource)
+                    || asks_clients && self.is_affected_by(spec, resource)
+            }
+            (None, Trial::On { excused, .. } | Trial::Failed { excused, .. }) => {
+                asks_clients && !excused.contains(resource)
+            }
+            (None, Trial::Off | Trial::Passed { .. }) => false,
+        }
     }
 
     /// Sets the deadline of the trial from the cluster's shared clock, if `deadline_pending` asks for that.

@@ -65,6 +65,15 @@ fn a_commit_not_confirmed_in_time_is_rolled_back_and_main_stays() {
 }
 
 #[test]
+fn without_a_good_revision_the_next_commit_is_not_excused_for_what_this_one_broke() {
+    let mut fixture = cluster_on_trial(ConfirmedBy::Health);
+    fixture.state.last_good = None;
+    fixture.manifests.resource_mut("web").priority = 7;
+    fixture.push("3");
+    assert!(!fixture.state.rollout.excused().unwrap().contains("db"));
+}
+
+#[test]
 fn a_failure_counts_against_a_commit_only_if_it_follows_it() {
     let mut fixture = cluster_on_trial(ConfirmedBy::Health);
     let db = ResourceId::from("db");
