@@ -12,10 +12,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Sim {
-    /// A commit cannot be judged while `minInSync` waits for a replica that never returns.
-    fn are_writes_blocked_by_lost_host(&self, spec: &Spec, state: &State) -> bool {
+    /// A commit cannot be judged while a service needs a host that never returns, as for `minInSync`.
+    fn is_service_waiting_for_lost_host(&self, spec: &Spec, state: &State) -> bool {
+        let conditions = state.service_conditions(spec, &hafen_state::BalancerFaults::new(), state.now_ms);
         self.hosts.iter().any(|host| host.stays_off || host.exclusion.is_some())
-            && state.primaries.keys().any(|name| state.following_replicas(name).len() < spec.files.min_in_sync(name))
+            && conditions.values().any(|condition| *condition != hafen_state::ServiceCondition::Serving)
     }
 
     /// Checks that a commit which changes the parameters of a resource clears its failures.
@@ -73,7 +74,7 @@ impl Sim {
         }
         if let Trial::On { until_ms, .. } = state.rollout.trial
             && !self.is_update_stalled_by_lost_host()
-            && !self.are_writes_blocked_by_lost_host(spec, &state)
+            && !self.is_service_waiting_for_lost_host(spec, &state)
         {
             return Some(format!("the target is on trial, until {until_ms} of {}", state.now_ms));
         }

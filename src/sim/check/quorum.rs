@@ -69,8 +69,14 @@ impl Sim {
             {
                 continue;
             }
+            // A daemon that has learned of the expiry gets these claims back only when it has returned.
+            let knows_of_expiry = machine
+                .daemon
+                .as_ref()
+                .is_some_and(|daemon| self.states[daemon.state_index].lease_expiry(&machine.name).is_some());
             let still_running_service = machine.services.iter().find(|(id, service)| {
-                !service.is_outside_cluster_control() && !self.is_unnoticed_move(host, id, service)
+                let has_no_claim = knows_of_expiry && self.is_allowed_copy(host, id);
+                !service.is_outside_cluster_control() && !self.is_unnoticed_move(host, id, service) && !has_no_claim
             });
             // A daemon that started a short time ago has not had enough time to stop everything.
             let is_daemon_new = machine.daemon.as_ref().is_some_and(|daemon| {

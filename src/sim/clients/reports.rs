@@ -7,7 +7,7 @@ use crate::world::Sim;
 use crate::world::agents::resource_service_id;
 use hafen_model::{ResourceId, Spec};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{BalancerFaults, Feature, ServiceCondition, State, UnusableCause};
+use hafen_state::{BalancerFaults, Command, Feature, ServiceCondition, State, UnusableCause};
 use std::collections::BTreeMap;
 
 /// The cluster has this long to learn what the clients see. A hung service is found by the timeout of its monitor.
@@ -20,6 +20,8 @@ pub(super) struct Reports {
     /// When the target was last seen to be another one, or not on trial.
     before_trial_ms: u64,
     was_on_trial: bool,
+    /// A proposal can outlast an outage in the log of its leader, and take effect after it.
+    confirmation_proposed_at_ms: u64,
     /// Since when each service has answered while it was reported as down.
     wrong_since_ms: BTreeMap<ResourceId, u64>,
 }
@@ -33,13 +35,20 @@ impl Sim {
         }
     }
 
+    pub fn record_confirmation_decision(&mut self, commands: &[Command]) {
+        if commands.iter().any(|command| matches!(command, Command::Confirm { leader: Some(_), .. })) {
+            self.clients.reports.confirmation_proposed_at_ms = self.now_ms;
+        }
+    }
+
     fn check_confirmation(&mut self, spec: &Spec) {
         let state = self.newest_state();
         let is_on_trial = matches!(state.rollout.trial, Trial::On { .. });
         let is_confirmed = matches!(&state.rollout.trial, Trial::Passed { by, .. } if by == "healthy");
         if self.clients.reports.was_on_trial && is_confirmed && state.has(Feature::TrialsAskClients) {
             let mut names = spec.resources.keys();
-            if let Some(name) = names.find(|name| self.clients.has_lost_since_commit(spec, name, self.now_ms)) {
+            let decided_at_ms = self.clients.reports.confirmation_proposed_at_ms;
+            if let Some(name) = names.find(|name| self.clients.has_lost_since_commit(spec, name, decided_at_ms)) {
                 self.report_finding(Finding::ConfirmedWithoutService { resource: name.clone() });
             }
         }

@@ -230,6 +230,7 @@ impl Sim {
                 self.trace_detail(|| format!("n{host_number} proposes {}: {commands:?}", id.0));
                 self.checker.record_proposal(host, id, &commands);
                 self.record_rollback_decision(host, &commands);
+                self.record_confirmation_decision(&commands);
                 self.propose(host, daemon_id, id, commands, term);
             }
             Effect::RunAgent { op, request } => self.run_agent(host, daemon_id, op, request),
