@@ -33,7 +33,10 @@ impl PrimaryFiles {
 
     pub fn update(&self, state: &State) {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(spec) = state.spec().filter(|_| state.index > written.index && self.is_current(state)) else { return };
+        if state.index <= written.index || !self.is_current(state) {
+            return;
+        }
+        let Some(spec) = state.spec() else { return };
         written.index = state.index;
         for (id, file_set) in &spec.files.sets {
             let (Some(resource), Some(database)) = (id.resource(), &file_set.database) else { continue };

@@ -209,7 +209,8 @@ impl Sim {
             self.trace_step(|| format!("{name} is down; excuse: {excuse:?}"));
         }
         if excuse.is_some() {
-            (service.justified_at_ms, service.recovery_time_ms) = (self.now_ms, 0);
+            service.justified_at_ms = self.now_ms;
+            service.recovery_time_ms = 0;
         }
         service.recovery_time_ms = service.recovery_time_ms.max(self.recovery_time_ms());
         let since_ms = service.justified_at_ms.max(self.last_event_at_ms());
