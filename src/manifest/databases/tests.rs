@@ -3,11 +3,17 @@
 use crate::{LoadedManifests, SourceFile, load};
 use hafen_model::AgentCatalogue;
 
+const CLUSTER: &str = include_str!("../../../manifests/postgresql/cluster.yaml");
+
 fn load_changed(text: &str, replacement: &str) -> LoadedManifests {
+    load_changed_in_cluster(CLUSTER, text, replacement)
+}
+
+fn load_changed_in_cluster(cluster: &str, text: &str, replacement: &str) -> LoadedManifests {
     let manifest = include_str!("../../../manifests/postgresql/postgresql.yaml");
     assert!(manifest.contains(text), "{text}");
     let files = [
-        ("cluster.yaml", include_str!("../../../manifests/postgresql/cluster.yaml")),
+        ("cluster.yaml", cluster),
         ("orders.yaml", &manifest.replace(text, replacement)),
         ("postgresql.conf.j2", ""),
         ("pg_hba.conf.j2", ""),
@@ -46,6 +52,14 @@ fn a_database_that_does_not_wait_for_fencing_takes_its_addresses_along() {
 }
 
 #[test]
+fn a_database_of_two_voters_must_wait_for_fencing() {
+    let (two_nodes, _) = CLUSTER.rsplit_once("---").unwrap();
+    let loaded = load_changed_in_cluster(two_nodes, "port: 5432", "waitForFencing: false");
+    let error = "`orders` does not wait for fencing, but one of two voters is no majority";
+    assert!(loaded.diagnostics.iter().any(|finding| finding.message == error), "{:#?}", loaded.diagnostics);
+}
+
+#[test]
 fn each_mistake_is_an_error() {
     for (text, replacement, error) in [
         ("port: 5432", "waitForFencing: false, synchronous: false", "it is no synchronous PostgreSQL"),
@@ -56,6 +70,13 @@ fn each_mistake_is_an_error() {
             "port: 5432 }",
             "waitForFencing: false }\n  volumes: { data: { path: /srv/orders, device: /dev/disk/by-id/wwn-1 } }",
             "it has `volumes`",
+        ),
+        (
+            "port: 5432 }\n  params: { clients: [10.77.0.0/24] }\n  secrets:\n    \
+             replication: { file: /etc/hafen/secrets/orders-replication }\n  files:",
+            "waitForFencing: false }\n  secrets: { replication: { file: /etc/hafen/secrets/orders } }\n  files:\n    \
+             /etc/postgresql-orders/postgresql.conf: { template: postgresql.conf.j2 }",
+            "your own `/etc/postgresql-orders/postgresql.conf`",
         ),
         ("  files:", "  promoteIf: [mine]\n  files:", "replaces `promoteIf`"),
         ("  files:", "  replication: { minInSync: 2 }\n  files:", "could never write"),

@@ -56,6 +56,11 @@ impl Spec {
         self.resources.get(resource)?.floating_address()
     }
 
+    /// Whether this is a database with `waitForFencing: false`. It shares the lease of stateless services, but has data.
+    pub fn is_unfenced_database(&self, resource: &ResourceId) -> bool {
+        self.stateless.contains(resource) && self.files.sync_command(resource).is_some()
+    }
+
     /// The stateless resources that are floating addresses.
     pub fn stateless_addresses(&self) -> impl Iterator<Item = (&ResourceId, IpAddr)> {
         self.stateless.iter().filter_map(|resource| Some((resource, self.floating_address_of(resource)?)))

@@ -7,7 +7,7 @@ use hafen_state::PrimaryToFollow;
 impl Sim {
     fn unfenced_database(&self) -> Option<&ResourceId> {
         let spec = self.newest_state().spec()?;
-        spec.stateless.iter().find(|name| spec.files.sync_command(name).is_some())
+        spec.stateless.iter().find(|name| spec.is_unfenced_database(name))
     }
 
     pub(super) fn update_primaries_to_follow(&mut self) {

@@ -37,7 +37,7 @@ impl State {
         had_failed
             && !has_fencing
             && self.is_stateless(resource)
-            && spec.files.sync_command(resource).is_none()
+            && !spec.is_unfenced_database(resource)
             && self.current_definitions.get(resource) == Some(&claim.definition)
             && !self.is_unmanaged_on(resource, &key.node)
             && self.floating_address_of(claim).is_none()

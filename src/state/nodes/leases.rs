@@ -342,7 +342,7 @@ impl State {
     fn needs_no_lease_report(&self, key: &ClaimKey, claim: &Claim) -> bool {
         self.has(Feature::LeasesWithoutReport)
             && self.floating_address_of(claim).is_none()
-            && self.spec().is_none_or(|spec| spec.files.sync_command(&key.instance.resource).is_none())
+            && !self.spec().is_some_and(|spec| spec.is_unfenced_database(&key.instance.resource))
     }
 
     /// Ends the claims that the expiry had to leave, for example at the end of a maintenance.

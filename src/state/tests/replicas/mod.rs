@@ -105,6 +105,21 @@ fn a_replica_that_falls_behind_before_the_demotion_is_not_promoted() {
 }
 
 #[test]
+fn after_a_recovery_a_primary_with_a_lease_may_have_been_replaced() {
+    for has_lease in [false, true] {
+        let mut fixture = replicated_cluster();
+        if has_lease {
+            fixture.manifests.spec.stateless.insert("drbd".into());
+            fixture.push("3");
+        }
+        fixture.state.admitted.insert("n1".into(), AdmittedNode { addresses: Vec::new(), port: 7443 });
+        let (nodes_off, by, reason) = (vec!["n2".into(), "n3".into()], "ann".to_owned(), String::new());
+        fixture.apply_ok(Command::Recover { node: "n1".into(), generation: 1, nodes_off, by, reason });
+        assert_eq!(fixture.state.primaries["drbd"].node.is_none(), has_lease);
+    }
+}
+
+#[test]
 fn a_replica_is_not_in_sync_after_a_time_without_promote_if() {
     let mut fixture = replicated_cluster();
     let file_sets = std::mem::take(&mut fixture.manifests.spec.files);
