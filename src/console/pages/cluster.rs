@@ -261,12 +261,23 @@ fn notes_below_headline(ctx: PageContext<'_>) -> Markup {
             @for override_ in status.overrides.iter().take(MAX_LIST_ITEMS_SHOWN) { (override_note(ctx, override_)) }
             (hidden_item_count_note(status.overrides.len(), MAX_LIST_ITEMS_SHOWN))
             @if let (TrialView::On, Some(end_ms)) = (status.rollout.trial, status.rollout.until_ms) {
-                p {
-                    (icon("wait")) " The deployed revision is being verified. It is rolled back unless it is "
-                    "confirmed by " (ctx.time_element(end_ms)) ". "
-                    @let revision = status.target.as_ref().map(|target| target.revision.clone());
-                    (ctx.operation_link("", Operation::Confirm { revision }))
-                }
+                (trial_note(ctx, end_ms))
+            }
+        }
+    }
+}
+
+/// With `by: Health`, a confirmation by hand would only cut the verification short.
+fn trial_note(ctx: PageContext<'_>, end_ms: u64) -> Markup {
+    let status = &ctx.cached_status.status;
+    let revision = status.target.as_ref().map(|target| target.revision.clone());
+    html! {
+        p {
+            (icon("wait")) " The deployed revision is being verified. It is rolled back unless it is "
+            @if status.rollout.awaits_operator() {
+                "confirmed by " (ctx.time_element(end_ms)) ". " (ctx.operation_link("", Operation::Confirm { revision }))
+            } @else {
+                "healthy by " (ctx.time_element(end_ms)) "."
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use hafen_harness::checks::assert_refused;
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
-
+use hafen_harness::console::{create_login_link, signed_in_curl_command};
 use hafen_harness::manifests::{Manifests, base_manifests, dummy};
 
 /// A state file in a folder that does not exist, so that a start fails.
@@ -47,12 +47,15 @@ fn a_commit_that_is_not_healthy_in_time_is_returned_from_and_must_be_fixed() {
         trial_of(&cluster, "n1").as_deref() == Some("Passed")
     });
     let good_commit = revision_at(&cluster, "n1", "/target/revision").expect("a target");
+    let console = signed_in_curl_command(&cluster, &create_login_link(&cluster, "n1", ""));
 
     // Restart the leader during the trial.
     cluster.push("n1", &manifests_with(TRIAL_SETTINGS, UNWRITABLE_STATE_FILE), "").ok();
     let bad_commit = main_of(&cluster, "n1");
     let output_text = cluster.hafen("n1", "status").stdout;
     assert!(output_text.contains("being verified"), "{output_text}");
+    let start_page = lab.client_sh(&format!("{console}/")).ok();
+    assert!(start_page.contains("being verified") && !start_page.contains("operation=confirm"), "{start_page}");
     let leader = cluster.leader("n1").expect("somebody leads");
     lab.node(&leader).stop_daemon();
     lab.node(&leader).start_daemon();
