@@ -30,6 +30,7 @@ pub async fn proxy_report(balancer: &ResourceId) -> ProxyReport {
     let statistics = request(balancer, "@1 show stat -1 4 -1 typed").await;
     let mut report = statistics.map(|text| parse_servers(&text)).unwrap_or_default();
     for (index, Certificate { validity, .. }) in Certificate::of_installed(balancer).await {
+        report.certificates_begin_ms.insert(index, validity.begins_ms);
         match index {
             0 => report.certificate_expires_ms = Some(validity.expires_ms),
             _ => _ = report.other_certificates_expire_ms.insert(index, validity.expires_ms),

@@ -17,7 +17,9 @@ pub mod client;
 pub mod transport;
 
 pub use client::Client;
-pub use hafen_operator::{ApiError, ErrorCode, LocalFacts, UnreplicatedLocalState, differences, single_line};
+pub use hafen_operator::{
+    ApiError, ErrorCode, LocalFacts, UnreplicatedLocalState, differences, format_timestamp, single_line,
+};
 pub use hafen_operator::{error, format, operate, report, types};
 pub use transport::access::{Access, ApiListener, Caller};
 pub use transport::backend::Backend;

@@ -19,13 +19,19 @@ pub enum NotificationKind {
     Down,
     /// `hafen fence test` has switched a node off.
     FencingTested,
+    /// The status has a new warning.
+    Warning,
+    /// The last warning has ended.
+    WarningsEnded,
 }
 
 impl NotificationKind {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Down,
         Self::Degraded,
         Self::Healthy,
+        Self::Warning,
+        Self::WarningsEnded,
         Self::Fenced,
         Self::FencingFailed,
         Self::FencingTested,

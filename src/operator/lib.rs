@@ -15,7 +15,7 @@ pub mod testing;
 pub mod types;
 
 pub use error::{ApiError, ErrorCode};
-pub use format::single_line;
+pub use format::{format_timestamp, single_line};
 pub use report::local_facts::LocalFacts;
 pub use report::planned::differences::differences;
 pub use report::status::UnreplicatedLocalState;

@@ -221,6 +221,8 @@ pub enum Feature {
     FailedPrimariesYield,
     /// A replica of a database follows only the primary that the log names, so a database may fail over by a lease.
     UnfencedDatabases,
+    /// Receivers learn of the warnings of the status.
+    WarningNotifications,
 }
 
 impl Feature {
@@ -329,6 +331,7 @@ impl Feature {
             | Self::DatabaseReports
             | Self::FailedPrimariesYield
             | Self::UnfencedDatabases
+            | Self::WarningNotifications
             | Self::LostReplicasHoldNothingUp => 6,
         }
     }

@@ -35,8 +35,16 @@ pub fn prepare_nodes(lab: &Lab) {
 
 /// Writes a new certificate with its key to `/etc/shop.pem` on all nodes.
 pub fn install_certificate(lab: &Lab, subject: &str, days: u32) {
-    let request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out certificate";
-    lab.node("n1").sh(&format!("cd /srv/shared && {request} -subj /CN={subject} -days {days}")).ok();
+    // Only `openssl ca` can date a certificate back.
+    let config = "[ca] default_ca=c [c] database=index new_certs_dir=/run rand_serial=yes policy=p [p] CN=supplied";
+    lab.node("n1")
+        .sh(&format!(
+            "set -ef; cd /srv/shared; : >index; printf '%s\\n' {config} >ca.cnf
+            openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out request -subj /CN={subject}
+            openssl ca -batch -notext -config ca.cnf -md sha256 -selfsign -keyfile key -in request -out certificate \
+                -startdate $(date -u -d '80 days ago' +%y%m%d%H%M%SZ) -days {days}"
+        ))
+        .ok();
     on_all_nodes(
         lab,
         "umask 077 && cat /srv/shared/certificate /srv/shared/key >/etc/shop.new && mv /etc/shop.new /etc/shop.pem",

@@ -61,6 +61,7 @@ fn format_text(view: OverviewView) -> String {
     let placement_rows: Vec<Vec<String>> = view.map.rows.into_iter().map(placement_row).collect();
     let sections = [
         ("problems", problems::format_list(&view.problems)),
+        ("warnings", problems::format_list(&view.warnings)),
         ("suggested commands", view.steps.iter().map(format_suggested_command).collect()),
         ("in progress", term::format_table(&action_rows)),
         ("overrides", view.overrides.iter().map(|reminder| format!("  {reminder}\n")).collect()),

@@ -310,6 +310,7 @@ mod tests {
         let mut status = status_with(&[("db", "n2", None, Verdict::Wait)]);
         assert_eq!(ensure_no_service_has_failed(&status_before, &status), Ok(()));
         status.problem_details.push(ProblemView {
+            severity: Default::default(),
             subject: None,
             what: "start of db on n2 failed".into(),
             node: None,

@@ -3,11 +3,16 @@
 use super::term;
 use hafen_api::types::{BackendHealth, BackendView, BalancerView};
 
-/// A heading with the summary, and one line for each backend.
+/// A heading with the summary, and one line for each backend and certificate.
 pub fn format_balancer(balancer: &BalancerView) -> String {
     let rows: Vec<Vec<String>> = balancer.all_backends().map(backend_row).collect();
     let heading = term::bold(&format!("balancer {}:", balancer.name));
-    format!("{heading} {}\n{}", balancer.summary(), term::format_table(&rows))
+    let mut text = format!("{heading} {}\n{}", balancer.summary(), term::format_table(&rows));
+    for certificate in &balancer.certificates {
+        let (number, time) = (certificate.index + 1, term::format_time(certificate.expires_ms));
+        text += &format!("  certificate {number} expires at {time} ({})\n", certificate.nodes.join(", "));
+    }
+    text
 }
 
 fn backend_row(backend: &BackendView) -> Vec<String> {

@@ -1,6 +1,7 @@
 //! The backends of a Balancer, and the summaries of updates and replication. They are parts of several pages.
 
 use super::widgets::{icon, node_url, section, service_url};
+use hafen_api::format_timestamp;
 use hafen_api::types::{BackendHealth, BalancerView, StatusView};
 use maud::{Markup, html};
 
@@ -37,7 +38,22 @@ pub(super) fn backends_section(balancer: &BalancerView) -> Markup {
             } } }
         }
     };
-    section(&format!("Backends of {}", balancer.name), html! { (balancer.summary()) }, table)
+    html! {
+        (section(&format!("Backends of {}", balancer.name), html! { (balancer.summary()) }, table))
+        @if !balancer.certificates.is_empty() { (certificates_section(balancer)) }
+    }
+}
+
+fn certificates_section(balancer: &BalancerView) -> Markup {
+    let table = html! {
+        table.facts {
+            @for certificate in &balancer.certificates { tr {
+                th scope="row" { "Certificate " (certificate.index + 1) }
+                td { "expires at " (format_timestamp(certificate.expires_ms)) " " span.soft { "on " (certificate.nodes.join(", ")) } }
+            } }
+        }
+    };
+    section(&format!("Certificates of {}", balancer.name), html! {}, table)
 }
 
 fn health_icon(health: BackendHealth) -> &'static str {

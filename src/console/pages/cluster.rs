@@ -231,7 +231,10 @@ fn headline(ctx: PageContext<'_>) -> Markup {
                 @let what = overview.verdict_detail.as_ref().unwrap_or(&first_problem.what).clone();
                 (problem_text(ctx, &ProblemView { what, ..first_problem.clone() }, next_step))
             }
-            (_, None) => { (summary_details(status)) "." @if overview.steps.is_empty() { " No action is needed." } }
+            (_, None) => {
+                (summary_details(status)) "."
+                @if overview.steps.is_empty() && overview.warnings.is_empty() { " No action is needed." }
+            }
         }
     };
     page_header_with_icon(icon_name, &overview.verdict, html! { p { (explanation) } })
@@ -249,7 +252,7 @@ fn problem_text(ctx: PageContext<'_>, problem: &ProblemView, next_step: Option<&
     }
 }
 
-/// The notes below the headline: all problems but the worst one, the overrides, and the trial of the target.
+/// The notes below the headline: all problems but the worst one, the warnings, the overrides, and the trial of the target.
 fn notes_below_headline(ctx: PageContext<'_>) -> Markup {
     let CachedStatus { status, overview, .. } = ctx.cached_status;
     html! {
@@ -258,6 +261,10 @@ fn notes_below_headline(ctx: PageContext<'_>) -> Markup {
                 p { (icon("warn")) " " (problem_text(ctx, other_problem, other_problem.next.as_deref())) }
             }
             (hidden_item_count_note(overview.problems.len(), MAX_LIST_ITEMS_SHOWN))
+            @for warning in overview.warnings.iter().take(MAX_LIST_ITEMS_SHOWN) {
+                p { (icon("warn")) " Warning: " (problem_text(ctx, warning, warning.next.as_deref())) }
+            }
+            (hidden_item_count_note(overview.warnings.len(), MAX_LIST_ITEMS_SHOWN))
             @for override_ in status.overrides.iter().take(MAX_LIST_ITEMS_SHOWN) { (override_note(ctx, override_)) }
             (hidden_item_count_note(status.overrides.len(), MAX_LIST_ITEMS_SHOWN))
             @if let (TrialView::On, Some(end_ms)) = (status.rollout.trial, status.rollout.until_ms) {

@@ -4,7 +4,7 @@ use super::debounce::Debounce;
 use super::{POLL_INTERVAL, next_round, send};
 use crate::serve::viewer::viewer_status;
 use crate::shared::Daemon;
-use hafen_api::report::notifications::health_change;
+use hafen_api::report::notifications::{WarningWatch, health_change};
 use hafen_api::report::overview::map::placement_table_view;
 use hafen_api::report::overview::outages::{interrupted_resource, outages};
 use hafen_api::transport::backend::ClusterBackend;
@@ -37,6 +37,7 @@ async fn watch_health(daemon: &Arc<Daemon>) {
     let mut status_changes = daemon.api_cache.subscribe();
     let mut debounce = Debounce::new(HEALTH_CHANGE_DELAY);
     let mut change = None;
+    let (mut warning_watch, mut warnings) = (WarningWatch::default(), Vec::new());
     let mut down_services = daemon.state().notifications.reported_outages.clone();
     while should_watch_health(daemon) {
         if status_changes.borrow_and_update().has_changed() {
@@ -50,10 +51,16 @@ async fn watch_health(daemon: &Arc<Daemon>) {
                 down_services = outages(&placement_table_view(&state, &status), &state, &status, &down_services);
             }
             change = health_change(&status, &down_services, &state.notifications);
+            if state.has(Feature::WarningNotifications) {
+                warnings = status.warning_details;
+            }
         }
         if debounce.has_lasted(change.is_some(), time_since_boot()) {
             commit_while_leader(daemon, change.take()).await;
         }
+        let warning_change =
+            warning_watch.change(&warnings, &daemon.state().notifications.reported_warnings, time_since_boot());
+        commit_while_leader(daemon, warning_change).await;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -27,9 +27,8 @@ struct StatusInputs {
     /// comparing addresses is enough to detect a change.
     action_graph_pointer: usize,
     leader: Option<NodeId>,
-    /// These and the warnings also depend on the time.
+    /// These also depend on the time.
     conditions: Vec<ProblemKind>,
-    warnings: Vec<String>,
     facts: LocalFacts,
 }
 
@@ -43,7 +42,6 @@ impl StatusInputs {
             action_graph_pointer: Arc::as_ptr(&daemon.graph()).addr(),
             leader: daemon.leadership().leader,
             conditions: facts.conditions(&state),
-            warnings: facts.warnings(&state, daemon.wall_ms()),
             facts: facts.without_clock_readings(),
         }
     }

@@ -2,7 +2,7 @@
 
 use super::{problems, volumes};
 use crate::report::text::describe_start_after_failure;
-use crate::types::{BackupView, DiskView, GuestBackupView, GuestState, GuestView, Problem, ResourceView};
+use crate::types::{BackupView, DiskView, GuestBackupView, GuestState, GuestView, Problem, ResourceView, Warning};
 use crate::{ApiError, ErrorCode};
 use hafen_model::spec::guest::{DiskLocation, Guest};
 use hafen_model::{DiskId, NodeId, ResourceId, Spec};
@@ -93,21 +93,22 @@ fn backup_view(record: &GuestRecord) -> GuestBackupView {
 }
 
 /// Warns of guests that a backup has frozen, and whose agent has not confirmed the thaw.
-pub(crate) fn frozen_guest_warnings(state: &State) -> Vec<String> {
+pub(crate) fn frozen_guest_warnings(state: &State) -> Vec<Warning> {
     let mut warnings = Vec::new();
     for (name, record) in &state.guest_records.guests {
         if record.may_be_frozen && record.running_backup.is_none() {
-            warnings.push(format!(
+            let message = format!(
                 "{name} may still be frozen for a backup, because its agent does not answer; if it cannot write, run \
                  `hafen vm reboot {name}`"
-            ));
+            );
+            warnings.push(Warning { subject: format!("frozen {name}"), message });
         }
     }
     warnings
 }
 
 /// Warns of running guests whose scheduled backups do not begin, are aborted again and again, or never end.
-pub(crate) fn overdue_backup_warnings(state: &State, now_ms: u64) -> Vec<String> {
+pub(crate) fn overdue_backup_warnings(state: &State, now_ms: u64) -> Vec<Warning> {
     let Some(spec) = state.spec() else { return Vec::new() };
     let mut warnings = Vec::new();
     for (name, guest) in &spec.guests.all {
@@ -117,11 +118,12 @@ pub(crate) fn overdue_backup_warnings(state: &State, now_ms: u64) -> Vec<String>
             continue;
         }
         let problem = format!("a scheduled backup of {name} is missing");
-        warnings.push(if state.is_unmanaged_on(name, &key.node) {
+        let message = if state.is_unmanaged_on(name, &key.node) {
             format!("{problem}, because it is in maintenance or not managed. Next: run `hafen why {name}`")
         } else {
             format!("{problem}. Next: run `hafen vm backup {name}`")
-        });
+        };
+        warnings.push(Warning { subject: format!("backup {name}"), message });
     }
     warnings
 }
@@ -290,7 +292,9 @@ mod tests {
         }
         let warnings_after = |cluster: &TestCluster, hours: u64| {
             let state = state_with_target(cluster);
-            overdue_backup_warnings(&state, state.target.as_ref().unwrap().accepted_ms + hours * HOUR_MS).join("\n")
+            let warnings =
+                overdue_backup_warnings(&state, state.target.as_ref().unwrap().accepted_ms + hours * HOUR_MS);
+            String::from_iter(warnings.into_iter().map(|warning| warning.message))
         };
         assert_eq!(warnings_after(&cluster, 1), "");
         expect!["a scheduled backup of shop is missing. Next: run `hafen vm backup shop`"]

@@ -1,6 +1,6 @@
 //! What only one node knows, and the problems and warnings that follow from it.
 
-use super::balancers::{balancer_problems, certificate_warnings, template_backend_warnings};
+use super::balancers::{balancer_problems, template_backend_warnings};
 use super::keys::key_warnings;
 use super::libraries::{DeletedLibraryReports, deleted_library_warnings};
 use super::protections::missing_protections;
@@ -8,7 +8,7 @@ use super::redaction::{redact_message, redact_output};
 use super::status_input::UnreplicatedLocalState;
 use super::upgrade::unfinished_upgrade_warning;
 use super::verdicts::degrading_problems;
-use crate::types::{LinkView, ProblemKind, RefusedCommitView};
+use crate::types::{LinkView, ProblemKind, RefusedCommitView, Warning};
 use hafen_model::text::output::Message;
 use hafen_model::{DeviceId, NodeId, ProxyReports};
 use hafen_state::State;
@@ -48,7 +48,7 @@ pub struct LocalFacts {
 }
 
 impl LocalFacts {
-    /// What degrades the cluster's health.
+    /// The problems of all severities that need no plan.
     pub fn conditions(&self, state: &State) -> Vec<ProblemKind> {
         let to_condition = |message: &String| ProblemKind::Condition { message: message.clone() };
         let mut conditions: Vec<ProblemKind> = self.crashed_tasks.iter().map(|task| self.crash_problem(task)).collect();
@@ -59,6 +59,7 @@ impl LocalFacts {
         conditions.extend(balancer_problems(state, &self.proxy_reports, self.log_clock_ms));
         conditions.extend(degrading_problems(state, self.log_clock_ms));
         conditions.extend(self.service_warnings.iter().map(to_condition));
+        conditions.extend(self.warnings(state).into_iter().map(ProblemKind::Warning));
         conditions
     }
 
@@ -67,22 +68,21 @@ impl LocalFacts {
         ProblemKind::Condition { message }
     }
 
-    /// Risks that do not degrade the cluster's health.
-    pub fn warnings(&self, state: &State, wall_ms: u64) -> Vec<String> {
-        let mut warnings = self.secret_file_warnings.clone();
+    fn warnings(&self, state: &State) -> Vec<Warning> {
+        let mut warnings = Warning::all_about("secret files", self.secret_file_warnings.clone());
         if self.crashed_tasks.is_empty()
             && let Some(location) = self.panic_locations.first()
         {
-            warnings.push(format!("a part of hafen on {} has crashed at {location}; {CRASH_ADVICE}", self.node));
+            let message = format!("a part of hafen on {} has crashed at {location}; {CRASH_ADVICE}", self.node);
+            warnings.push(Warning { subject: format!("crash {}", self.node), message });
         }
-        warnings.extend(self.target_warnings.iter().cloned());
-        warnings.extend(certificate_warnings(&self.proxy_reports, wall_ms));
-        warnings.extend(template_backend_warnings(state, &self.proxy_reports));
-        warnings.extend(deleted_library_warnings(state, &self.deleted_libraries));
-        warnings.extend(refused_call_warnings(state));
-        warnings.extend(key_warnings(state));
-        warnings.extend(unfinished_upgrade_warning(state));
-        warnings.extend(missing_protections(state));
+        warnings.extend(Warning::all_about("manifests", self.target_warnings.clone()));
+        warnings.extend(Warning::all_about("template servers", template_backend_warnings(state, &self.proxy_reports)));
+        warnings.extend(Warning::all_about("libraries", deleted_library_warnings(state, &self.deleted_libraries)));
+        warnings.extend(Warning::all_about("agents", refused_call_warnings(state)));
+        warnings.extend(Warning::all_about("keys", key_warnings(state)));
+        warnings.extend(Warning::all_about("upgrade", unfinished_upgrade_warning(state)));
+        warnings.extend(Warning::all_about("upgrade", missing_protections(state)));
         warnings
     }
 
@@ -154,7 +154,9 @@ mod tests {
         let panic_locations = ["watch.rs:1:2".to_owned()].into();
         let facts = LocalFacts { node: "n2".into(), panic_locations, ..LocalFacts::default() };
         assert!(
-            facts.warnings(&State::default(), 0)[0].starts_with("a part of hafen on n2 has crashed at watch.rs:1:2")
+            facts.warnings(&State::default())[0]
+                .message
+                .starts_with("a part of hafen on n2 has crashed at watch.rs:1:2")
         );
     }
 

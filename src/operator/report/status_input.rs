@@ -43,7 +43,7 @@ pub struct StatusInput<'a> {
     /// the log.
     pub boots: &'a BTreeMap<NodeId, BootId>,
     pub verdicts: &'a BTreeMap<InstanceId, VerdictView>,
-    /// Warnings of the daemon that degrade the cluster's health, such as untested fencing levels.
+    /// The problems and warnings that the daemon has found, such as untested fencing levels.
     pub conditions: &'a [ProblemKind],
     /// The results of this node's last checks of fencing devices.
     pub device_checks: &'a BTreeMap<DeviceId, DeviceCheckResult>,

@@ -1,6 +1,6 @@
 //! Builds the API views of volumes, and describes how a commit would affect them.
 
-use crate::types::{DiskView, VolumeUsageView, VolumeView};
+use crate::types::{DiskView, VolumeUsageView, VolumeView, Warning};
 use hafen_model::spec::guest::DiskLocation;
 use hafen_model::{DiskId, ResourceId, Spec};
 use hafen_state::{DataLocation, DataLocationSwitch, DiskRecord, State};
@@ -26,16 +26,15 @@ pub(super) fn volume_view(state: &State, id: &DiskId, record: &DiskRecord) -> Op
     })
 }
 
-pub(super) fn nearly_full_warnings(disks: &[DiskView]) -> Vec<String> {
+pub(super) fn nearly_full_warnings(disks: &[DiskView]) -> Vec<Warning> {
     let mut warnings = Vec::new();
     for disk in disks {
         if let Some(VolumeView { usage: Some(usage), path: Some(path), .. }) = &disk.volume
             && usage.used_percent >= NEARLY_FULL_PERCENT
         {
-            warnings.push(format!(
-                "{} is {} % full. Next: enlarge it, or delete files in {path}",
-                disk.guest, usage.used_percent
-            ));
+            let message =
+                format!("{} is {} % full. Next: enlarge it, or delete files in {path}", disk.guest, usage.used_percent);
+            warnings.push(Warning { subject: format!("space {}", disk.guest), message });
         }
     }
     warnings

@@ -19,6 +19,20 @@ pub struct BalancerView {
     /// The servers that only its `template` names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub template_backends: Vec<BackendView>,
+    /// The installed certificates. One that differs between the nodes has an entry for each version.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<CertificateView>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CertificateView {
+    /// Its position in `tls`, from 0.
+    pub index: usize,
+    pub nodes: Vec<String>,
+    /// Null if only nodes of an older version have it.
+    pub begins_ms: Option<u64>,
+    pub expires_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -40,7 +40,7 @@ pub use author::comment::{CommentOutcome, CommentView};
 pub use author::fmt::{FormattedFile, FormattedResult, FormattedView};
 pub use author::members::{DataKey, EncryptedKey, MemberView, MembersView, RekeyRequest, RekeyView};
 pub use author::render::{RenderedDocumentView, RenderedFileView, RenderedView};
-pub use balancers::{BackendHealth, BackendView, BalancerAddressView, BalancerView, UpdateView};
+pub use balancers::{BackendHealth, BackendView, BalancerAddressView, BalancerView, CertificateView, UpdateView};
 pub use compat::{ClusterComponent, GuestState, InstancePhase};
 pub use diff::{Change, ChangeKind, DiffView, FieldChange};
 pub use edit::{EditRequest, EditView, RevertRequest, TextView};
@@ -49,14 +49,16 @@ pub use history::{HistoryCommit, HistoryView, SignatureState, SignatureView, Sta
 pub use logs::{LogLine, LogsView, ResourceLog};
 pub use notifications::{NotificationView, NotificationsView, NotifyTestResult, NotifyTestView};
 pub use overview::{
-    CapacityView, LossAnswer, LossesView, MapNode, MapRow, MapView, Mark, Marks, OverviewView, ProblemView, StepAction,
-    StepView, TimedAction, UnmanagedReason,
+    CapacityView, LossAnswer, LossesView, MapNode, MapRow, MapView, Mark, Marks, OverviewView, ProblemSeverity,
+    ProblemView, StepAction, StepView, TimedAction, UnmanagedReason,
 };
 pub use plan::{
     CheckView, Contribution, EstimateBasis, EstimateView, FailOn, FileChange, Impact, Otherwise, OtherwiseChange,
     OutageView, PlanView, PlannedAction, Unplaced, Untouched, WhyInstance, WhyView,
 };
-pub use problem::{InstanceFailure, NoLeaderCause, NodeLag, NodeLoss, PortFinding, Problem, ProblemKind, RollbackBy};
+pub use problem::{
+    InstanceFailure, NoLeaderCause, NodeLag, NodeLoss, PortFinding, Problem, ProblemKind, RollbackBy, Warning,
+};
 pub use progress::Progress;
 pub use request::{
     CheckRequest, DeviceAnswerState, DeviceAnswerView, FenceCheckRequest, FenceCheckView, FenceKind, FenceRequest,

@@ -25,6 +25,9 @@ pub struct OverviewView {
     pub verdict_detail: Option<String>,
     /// The problems of the cluster, the worst first.
     pub problems: Vec<ProblemView>,
+    /// The problems of the lowest severity, which are not in `problems`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<ProblemView>,
     /// The services that clients cannot use because of a problem. A planned start or move is no outage.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub outages: Vec<String>,
@@ -38,12 +41,30 @@ pub struct OverviewView {
     pub map: MapView,
 }
 
-/// One reason why the cluster is not healthy.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
+pub enum ProblemSeverity {
+    /// A risk. The cluster stays healthy.
+    Warning,
+    /// The cluster is not healthy, but this problem keeps no client from using a service.
+    #[default]
+    Degraded,
+    /// Clients cannot use a service, or there is no quorum.
+    Critical,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
+}
+
+/// Something that needs a person.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProblemView {
     /// The description of the problem.
     pub what: String,
+    /// Older daemons omit it.
+    #[serde(default)]
+    pub severity: ProblemSeverity,
     /// Identifies the problem while its description changes. Compare it, but do not parse it. Older daemons omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,

@@ -3,7 +3,7 @@
 //! To add a kind of problem: add a variant to [`ProblemKind`], write its text in `report/problems/text.rs`, and detect
 //! it in `report/problems/mod.rs`. These types are never serialized; the documents of the API carry their text.
 
-use super::PortView;
+use super::{PortView, ProblemSeverity};
 use hafen_model::spec::address::HardwareAddress;
 use hafen_model::{ActionKind, NodeId, Origin, Provider, ResourceId, Revision};
 use hafen_state::pair::TieObstacle;
@@ -20,11 +20,16 @@ pub struct Problem {
     pub waiting: Vec<String>,
     /// What a probe has found out about the node that causes this problem.
     pub port: Option<PortFinding>,
+    pub severity: ProblemSeverity,
 }
 
 impl From<ProblemKind> for Problem {
     fn from(kind: ProblemKind) -> Self {
-        Self { kind, since_ms: None, waiting: Vec::new(), port: None }
+        let severity = match kind {
+            ProblemKind::Warning(_) => ProblemSeverity::Warning,
+            _ => ProblemSeverity::Degraded,
+        };
+        Self { kind, since_ms: None, waiting: Vec::new(), port: None, severity }
     }
 }
 
@@ -322,6 +327,21 @@ pub enum ProblemKind {
     Condition {
         message: String,
     },
+    Warning(Warning),
+}
+
+/// A risk that needs a person, but does not degrade the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Warning {
+    /// A word and names, such as "certificate shop". Warnings with the same subject cause one notification.
+    pub subject: String,
+    pub message: String,
+}
+
+impl Warning {
+    pub fn all_about(subject: &str, messages: impl IntoIterator<Item = String>) -> Vec<Self> {
+        messages.into_iter().map(|message| Self { subject: subject.to_owned(), message }).collect()
+    }
 }
 
 /// Why a node has no leader, if silent voters are not the reason.

@@ -27,6 +27,9 @@ pub struct Notifications {
     /// The services that were down at that time.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub reported_outages: BTreeSet<String>,
+    /// The subjects of the warnings that the receivers know of.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub reported_warnings: BTreeSet<String>,
     /// The boots whose fencing has failed. Attempts are repeated, and only the first failure is reported.
     failed_fencing: BTreeMap<NodeId, BootId>,
 }
@@ -48,6 +51,11 @@ pub enum NotificationCommand {
         services: BTreeSet<String>,
         text: String,
     },
+    /// `text` describes the warnings that are new.
+    WarningsChanged {
+        subjects: BTreeSet<String>,
+        text: String,
+    },
 }
 
 impl NotificationCommand {
@@ -55,6 +63,7 @@ impl NotificationCommand {
         match self {
             Self::HealthChanged { .. } | Self::Attempted(_) | Self::RetryNow { .. } => 4,
             Self::OutageChanged { .. } => 5,
+            Self::WarningsChanged { .. } => 6,
         }
     }
 }
@@ -85,6 +94,19 @@ impl Notifications {
         self.reported_outages.clone_from(outages);
         Ok(())
     }
+
+    fn report_warnings(&mut self, at_ms: u64, subjects: &BTreeSet<String>, text: &str) -> Result<(), Refusal> {
+        if *subjects == self.reported_warnings || !self.outbox.has_receivers() {
+            return Err(Refusal::NothingToDo);
+        }
+        if subjects.is_empty() {
+            self.outbox.queue(at_ms, NotificationKind::WarningsEnded, None, "the last warning has ended");
+        } else if !subjects.is_subset(&self.reported_warnings) {
+            self.outbox.queue(at_ms, NotificationKind::Warning, None, text);
+        }
+        self.reported_warnings.clone_from(subjects);
+        Ok(())
+    }
 }
 
 impl State {
@@ -99,6 +121,12 @@ impl State {
             }
             NotificationCommand::OutageChanged { problems, services, text } => {
                 self.notifications.report_health(ctx.at_ms, problems, services, text)?;
+            }
+            NotificationCommand::WarningsChanged { subjects, text } => {
+                if !self.has(Feature::WarningNotifications) {
+                    return Err(Refusal::NothingToDo);
+                }
+                self.notifications.report_warnings(ctx.at_ms, subjects, text)?;
             }
             NotificationCommand::Attempted(attempt) => {
                 let outbox = &mut self.notifications.outbox;
@@ -123,6 +151,7 @@ impl State {
         if receivers.is_empty() {
             self.notifications.reported_problems.clear();
             self.notifications.reported_outages.clear();
+            self.notifications.reported_warnings.clear();
         }
         self.notifications.outbox.set_receivers(receivers.keys());
         for receiver in receivers.keys() {

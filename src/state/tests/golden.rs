@@ -477,6 +477,9 @@ fn format6_sample() -> (Entry, State) {
     };
     state.check_reports.insert("n3".into(), report.clone());
     commands.push(Command::ReportChecks { node: "n3".into(), incarnation, report });
+    let subjects = std::collections::BTreeSet::from(["job backup".to_owned()]);
+    state.notifications.reported_warnings.clone_from(&subjects);
+    commands.push(Command::Notification(crate::notifications::NotificationCommand::WarningsChanged { subjects, text: "it failed".into() }));
     (Entry { at_ms: 95, commands }, state)
 }
 

@@ -42,3 +42,16 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: c, disk: d, severity: warning }
             exp_annotations: { summary: "c: The volume d is nearly full", description: Run `hafen status`. }
+
+  - name: a warning fires, and other problems leave that to their own alerts
+    interval: 1m
+    input_series:
+      - { series: 'hafen_quorum{cluster="c",instance="a"}', values: 1x20 }
+      - { series: 'hafen_problem{cluster="c",instance="a",severity="warning",subject="job backup"}', values: 1x20 }
+      - { series: 'hafen_problem{cluster="c",instance="a",severity="degraded",subject="node n"}', values: 1x20 }
+    alert_rule_test:
+      - alertname: HafenWarning
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: { cluster: c, subject: job backup, severity: warning }
+            exp_annotations: { summary: "c: There is a warning about job backup", description: Run `hafen status`. }

@@ -193,9 +193,8 @@ pub fn current_status_view(backend: &dyn Backend) -> StatusView {
         signature: signature.as_ref(),
     });
     let balancers = crate::report::balancers::balancer_views(&state, &facts.proxy_reports);
-    let warnings = [facts.warnings(&state, backend.wall_ms()), status.warnings].concat();
     let rollout = RolloutView { refused: facts.refused_source_commit, ..status.rollout };
-    StatusView { webhook: backend.webhooks().view(), warnings, balancers, rollout, ..status }
+    StatusView { webhook: backend.webhooks().view(), balancers, rollout, ..status }
 }
 
 async fn status(State(backend): State<Arc<dyn Backend>>) -> Json<StatusView> {

@@ -144,3 +144,11 @@ groups:
         annotations:
           summary: "{{ $labels.cluster }}: The cluster is degraded"
           description: Run `hafen status`.
+
+      - alert: HafenWarning
+        expr: max by (cluster, subject) (hafen_problem{severity="warning"} and on (cluster, instance) instance:hafen_quorum:current) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.cluster }}: There is a warning about {{ $labels.subject }}"
+          description: Run `hafen status`.

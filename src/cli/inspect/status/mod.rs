@@ -40,6 +40,9 @@ pub struct StatusArgs {
     /// for bug reports. `-` is stdout
     #[arg(long, value_name = "FILE", conflicts_with = "watch")]
     export: Option<PathBuf>,
+    /// Also exit 1 if there is a warning
+    #[arg(long, conflicts_with_all = ["watch", "revision", "export"])]
+    deny_warnings: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
     output: StatusFormat,
@@ -62,7 +65,7 @@ pub async fn run(args: &StatusArgs, context: &CliContext) -> Result<Exit, CliErr
         StatusFormat::Nagios if args.watch || args.revision.is_some() || args.export.is_some() => {
             return Err(CliError::usage("`-o nagios` cannot be combined with `--watch`, `--revision` or `--export`"));
         }
-        StatusFormat::Nagios => return nagios::run(context).await,
+        StatusFormat::Nagios => return nagios::run(context, args.deny_warnings).await,
     };
     let client = context.client()?;
     if let Some(file) = &args.export {
@@ -78,7 +81,10 @@ pub async fn run(args: &StatusArgs, context: &CliContext) -> Result<Exit, CliErr
         return report_if_revision_is_target(&status, revision);
     }
     print_status(&status, format)?;
-    Ok(exit_code_for_health(status.health))
+    Ok(match exit_code_for_health(status.health) {
+        Exit::Ok if args.deny_warnings && !status.warnings.is_empty() => Exit::NegativeResult,
+        exit => exit,
+    })
 }
 
 fn print_status(status: &StatusView, format: OutputFormat) -> Result<(), CliError> {

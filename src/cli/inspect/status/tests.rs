@@ -79,6 +79,7 @@ pub fn healthy_status() -> StatusView {
         problem_details: Vec::new(),
         pending_files: Vec::new(),
         warnings: Vec::new(),
+        warning_details: Vec::new(),
         blocked_files: Vec::new(),
         needs_operator: Vec::new(),
         guests: Vec::new(),

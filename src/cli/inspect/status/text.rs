@@ -69,7 +69,11 @@ fn format_summary(status: &StatusView) -> String {
         Health::Degraded | Health::Other => term::style_warning(&status.summary),
         Health::NoQuorum => term::style_error(&status.summary),
     };
-    format!("{cluster}{line}\n")
+    if status.warnings.is_empty() {
+        return format!("{cluster}{line}\n");
+    }
+    let warning_count = term::pluralize(status.warnings.len(), "warning", "warnings");
+    format!("{cluster}{line}{}\n", term::style_warning(&format!("; {warning_count} below")))
 }
 
 /// The line after the summary: the target commit, and the node that reports this status.

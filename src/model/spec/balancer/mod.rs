@@ -187,6 +187,8 @@ pub struct ProxyReport {
     pub certificate_expires_ms: Option<u64>,
     /// The same for the other certificates, by their index in `tls`.
     pub other_certificates_expire_ms: BTreeMap<usize, u64>,
+    /// Since when each certificate is valid. Older versions do not say that.
+    pub certificates_begin_ms: BTreeMap<usize, u64>,
 }
 
 impl ProxyReport {

@@ -1,20 +1,19 @@
 //! Describes Balancers from two sources: the log knows what hafen does with each backend, and HAProxy knows whether it
 //! gets requests.
 
+mod certificates;
 #[cfg(test)]
 mod tests;
 
-use super::text::join_names;
-use crate::format::format_timestamp;
 use crate::types::{BackendHealth, BackendView, BalancerAddressView, BalancerView, ProblemKind};
+use certificates::{certificate_problems, certificate_views};
 use hafen_model::{
     BackendService, Balancer, NodeId, ProxyReport, ProxyReports, ResourceId, Route, ServerStatistics, Spec,
 };
 use hafen_state::{Phase, State};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-const CERTIFICATE_WARNING_MS: u64 = 30 * 24 * 3600 * 1000;
 /// For this long after an action, a backend that is down is no problem, because HAProxy's report may be older.
 const REPORT_DELAY_MS: u64 = 5_000;
 
@@ -54,7 +53,7 @@ pub fn balancer_views_of(state: &State, reports: &ProxyReports, service: &Resour
     views
 }
 
-/// The backends that run but get no requests, and the certificates that have expired.
+/// The backends that run but get no requests, and the certificates that have expired or expire soon.
 pub fn balancer_problems(state: &State, reports: &ProxyReports, now_ms: u64) -> Vec<ProblemKind> {
     let Some(spec) = state.spec() else { return Vec::new() };
     let mut problems = Vec::new();
@@ -73,11 +72,8 @@ pub fn balancer_problems(state: &State, reports: &ProxyReports, now_ms: u64) -> 
     problems.sort_by_key(|problem| {
         matches!(problem, ProblemKind::BackendDown { .. } | ProblemKind::ExternalServerDown { .. })
     });
-    for ((balancer, index, expires_ms), nodes) in nodes_by_certificate(reports) {
-        if expires_ms <= now_ms {
-            let nodes = nodes.into_iter().map(str::to_owned).collect();
-            problems.push(ProblemKind::CertificateExpired { balancer: balancer.clone(), index, nodes, expires_ms });
-        }
+    for name in spec.balancing.balancers.keys() {
+        problems.extend(certificate_problems(name, reports, now_ms));
     }
     problems
 }
@@ -144,19 +140,6 @@ pub fn template_backend_warnings(state: &State, reports: &ProxyReports) -> Vec<S
     warnings
 }
 
-/// One warning for each certificate that expires soon.
-pub fn certificate_warnings(reports: &ProxyReports, now_ms: u64) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for ((balancer, index, expires_ms), nodes) in nodes_by_certificate(reports) {
-        if expires_ms > now_ms && expires_ms - now_ms < CERTIFICATE_WARNING_MS {
-            let (nodes, time) = (join_names(&nodes), format_timestamp(expires_ms));
-            let certificate = Balancer::describe_certificate(balancer.as_str(), index);
-            warnings.push(format!("{certificate} on {nodes} expires at {time}; renew its secret"));
-        }
-    }
-    warnings
-}
-
 /// The node whose HAProxy serves the clients of a Balancer's first address that is up.
 pub fn serving_node<'a>(state: &'a State, balancer: &'a Balancer) -> Option<&'a NodeId> {
     balancer.addresses.iter().find_map(|address| node_of_address(state, address))
@@ -174,20 +157,6 @@ fn serving_report<'a>(
     balancer: &Balancer,
 ) -> Option<&'a ProxyReport> {
     reports.get(serving_node(state, balancer)?)?.get(name)
-}
-
-/// The key is the Balancer, the index in its `tls`, and the expiry.
-fn nodes_by_certificate(reports: &ProxyReports) -> BTreeMap<(&ResourceId, usize, u64), Vec<&str>> {
-    let mut nodes: BTreeMap<(&ResourceId, usize, u64), Vec<&str>> = BTreeMap::new();
-    for (node, node_reports) in reports {
-        for (balancer, report) in node_reports {
-            let first = report.certificate_expires_ms.map(|expires_ms| (0, expires_ms));
-            for (index, expires_ms) in first.into_iter().chain(report.other_certificates_expire_ms.clone()) {
-                nodes.entry((balancer, index, expires_ms)).or_default().push(node.as_str());
-            }
-        }
-    }
-    nodes
 }
 
 fn has_just_acted(state: &State, resource: &ResourceId, node: &NodeId, now_ms: u64) -> bool {
@@ -231,6 +200,7 @@ fn balancer_view(
         wanted_backends,
         template_backends: report.map(|report| template_backends(report, &backends)).unwrap_or_default(),
         backends: backends.into_iter().map(|backend| backend.view).collect(),
+        certificates: certificate_views(name, reports),
     }
 }
 

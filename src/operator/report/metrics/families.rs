@@ -38,7 +38,9 @@ families! {
     HEALTH: Gauge "hafen_health" ["state"]
         "1 for the current state: healthy, converging, unconfigured, degraded or no_quorum."
     PROBLEMS: Gauge "hafen_problems" []
-        "The number of problems in the status."
+        "The number of problems in the status, without its warnings."
+    PROBLEM: Gauge "hafen_problem" ["severity", "subject"]
+        "The number of problems about one subject. The severity is warning, degraded or critical."
     SURVIVABLE_LOSSES: Gauge "hafen_survivable_losses" []
         "How many nodes may fail now without the loss of the quorum or of a service."
     OVERRIDE_AGE: Gauge "hafen_override_age_seconds" ["id", "kind", "scope"]
@@ -85,6 +87,8 @@ families! {
         "1 if the last backup of a guest has failed or was aborted."
     BALANCER_BACKENDS: Gauge "hafen_balancer_backends" ["balancer", "health"]
         "The number of backends that are up, out, down or unknown."
+    CERTIFICATE_REMAINING: Gauge "hafen_certificate_remaining_seconds" ["balancer", "certificate", "node"]
+        "The time until a certificate expires. The first one in `tls` has the number 1."
 
     FENCING_ATTEMPTS: Counter "hafen_fencing_attempts_total" []
         "The number of fencing attempts that a leader has begun."

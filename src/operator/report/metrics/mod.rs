@@ -13,7 +13,7 @@ pub use families::FAMILIES;
 
 use super::is_lost;
 use super::overview::map::placement_table_view;
-use crate::types::{BackendHealth, Health, MapRow, MapView, MembershipView, StatusView};
+use crate::types::{BackendHealth, Health, MapRow, MapView, MembershipView, ProblemSeverity, StatusView};
 use families as metric;
 use hafen_model::{CloneSpec, ResourceId, Spec};
 use hafen_state::{DiskReplicaState, State};
@@ -40,6 +40,7 @@ pub fn render(input: &MetricsInput, survivable_losses: Option<u32>) -> String {
     let MetricsInput { state, status, map } = input;
     let mut samples = Samples::new(status.cluster.as_deref().unwrap_or_default());
     add_cluster(&mut samples, status);
+    add_problems(&mut samples, status);
     if let Some(count) = survivable_losses {
         samples.add(metric::SURVIVABLE_LOSSES, [], count);
     }
@@ -74,6 +75,21 @@ fn add_cluster(samples: &mut Samples, status: &StatusView) {
     for entry in &status.overrides {
         let age = age_in_seconds(status, entry.since_ms);
         samples.add(metric::OVERRIDE_AGE, [&entry.id.to_string(), &entry.what, &entry.scope], age);
+    }
+}
+
+fn add_problems(samples: &mut Samples, status: &StatusView) {
+    let mut counts: BTreeMap<[&str; 2], u32> = BTreeMap::new();
+    for problem in status.problem_details.iter().chain(&status.warning_details) {
+        let severity = match problem.severity {
+            ProblemSeverity::Warning => "warning",
+            ProblemSeverity::Degraded | ProblemSeverity::Other => "degraded",
+            ProblemSeverity::Critical => "critical",
+        };
+        *counts.entry([severity, problem.subject.as_deref().unwrap_or_default()]).or_default() += 1;
+    }
+    for (labels, count) in counts {
+        samples.add(metric::PROBLEM, labels, count);
     }
 }
 
@@ -191,6 +207,13 @@ fn add_balancers(samples: &mut Samples, status: &StatusView) {
         for health in [BackendHealth::Up, BackendHealth::Out, BackendHealth::Down, BackendHealth::Unknown] {
             let count = balancer.backends.iter().filter(|backend| backend.health == health).count();
             samples.add(metric::BALANCER_BACKENDS, [&balancer.name, health.as_str()], count as f64);
+        }
+        for certificate in &balancer.certificates {
+            let number = (certificate.index + 1).to_string();
+            let remaining_seconds = seconds(certificate.expires_ms) - seconds(status.now_ms);
+            for node in &certificate.nodes {
+                samples.add(metric::CERTIFICATE_REMAINING, [&balancer.name, &number, node], remaining_seconds);
+            }
         }
     }
 }

@@ -14,7 +14,7 @@ const MAX_PROBLEMS_SHOWN: usize = 5;
 /// A line of a mail has at most 998 bytes.
 const MAX_PROBLEM_CHARS: usize = 500;
 /// Only the worst problems are compared, so that the command fits into a log entry.
-const MAX_SUBJECTS: usize = 200;
+pub(super) const MAX_SUBJECTS: usize = 200;
 
 /// The command that reports this status, unless it has the same problems. It must be the status of a viewer.
 pub fn health_change(
@@ -59,7 +59,7 @@ pub fn health_change(
     (!is_known).then_some(NotificationCommand::OutageChanged { problems, services, text })
 }
 
-fn problem_lines(problems: &[String]) -> Vec<String> {
+pub(super) fn problem_lines(problems: &[String]) -> Vec<String> {
     let mut lines = Vec::new();
     for problem in problems.iter().take(MAX_PROBLEMS_SHOWN) {
         lines.push(shorten(&single_line(problem), MAX_PROBLEM_CHARS));

@@ -100,6 +100,8 @@ pub(super) fn headline(notification: &Notification) -> String {
     match notification.kind {
         NotificationKind::Healthy => "healthy".to_owned(),
         NotificationKind::Degraded => "degraded".to_owned(),
+        NotificationKind::Warning => "warning".to_owned(),
+        NotificationKind::WarningsEnded => "no warnings".to_owned(),
         NotificationKind::Down => describe_outages(&notification.services).unwrap_or_default(),
         NotificationKind::FencingTested => format!("fencing of {node} was tested"),
         NotificationKind::Fenced => format!("{node} went down"),

@@ -3,8 +3,10 @@
 mod health;
 mod message;
 mod pagerduty;
+mod warnings;
 mod webhook;
 
 pub use health::health_change;
 pub use message::Message;
+pub use warnings::WarningWatch;
 pub use webhook::{Post, PostError};

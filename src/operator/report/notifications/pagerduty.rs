@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 const OUTAGE: &str = "outage";
 const PROBLEMS: &str = "problems";
+const WARNINGS: &str = "warnings";
 const TEST: &str = "test";
 
 struct Events<'a> {
@@ -34,6 +35,8 @@ pub(super) fn events(message: Message<'_>, routing_key: &str) -> Vec<Value> {
                 events.resolve(OUTAGE);
                 events.resolve(PROBLEMS);
             }
+            NotificationKind::Warning => events.trigger(WARNINGS, "warning", notification),
+            NotificationKind::WarningsEnded => events.resolve(WARNINGS),
             NotificationKind::QuorumLost => events.trigger(&quorum, "critical", notification),
             // A node that was off has forgotten that it must report its quorum again.
             NotificationKind::QuorumRestored | NotificationKind::Fenced => events.resolve(&quorum),

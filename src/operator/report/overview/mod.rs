@@ -59,6 +59,7 @@ pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationT
         verdict_without_estimate: headline.statement,
         verdict_detail: headline.problem_detail,
         problems: problems.iter().map(problems::text::view).collect(),
+        warnings: status.warning_details.clone(),
         outages,
         steps,
         under_way: actions_with_time_estimates(&plan),

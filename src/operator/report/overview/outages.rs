@@ -1,16 +1,16 @@
 //! Tells an outage, which clients notice, from other problems and from planned interruptions.
 
 use crate::report::text::{join_names_with_verb, resource_of};
-use crate::types::{MapRow, MapView, ProblemKind, StatusView};
+use crate::types::{MapRow, MapView, Problem, ProblemKind, ProblemSeverity, StatusView};
 use hafen_model::{Reason, ResourceId};
 use hafen_state::{BalancerFaults, Event, EventKind, ServiceCondition, State, UnusableCause};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The condition of each deployed resource, with what the status knows about Balancers.
-fn conditions<'a>(state: &'a State, status: &StatusView) -> BTreeMap<&'a ResourceId, ServiceCondition> {
+fn conditions<'a>(state: &'a State, problems: &[Problem], now_ms: u64) -> BTreeMap<&'a ResourceId, ServiceCondition> {
     let Some(spec) = state.spec() else { return BTreeMap::new() };
     let mut balancer_faults = BalancerFaults::new();
-    for problem in &status.detected_problems {
+    for problem in problems {
         let (balancer, cause) = match &problem.kind {
             ProblemKind::AllBackendsDown { balancer, .. } => (balancer, UnusableCause::NoBackend),
             ProblemKind::RouteDown { balancer, .. } => (balancer, UnusableCause::RouteWithoutBackend),
@@ -19,12 +19,46 @@ fn conditions<'a>(state: &'a State, status: &StatusView) -> BTreeMap<&'a Resourc
         };
         balancer_faults.insert(balancer.clone(), cause);
     }
-    state.service_conditions(spec, &balancer_faults, status.now_ms)
+    state.service_conditions(spec, &balancer_faults, now_ms)
+}
+
+/// Raises the severity of the problems that keep clients from using a service.
+pub(crate) fn mark_critical_problems(state: &State, problems: &mut [Problem], now_ms: u64) {
+    if problems.is_empty() {
+        return;
+    }
+    let conditions = conditions(state, problems, now_ms);
+    let is_unavailable = |resource: &str| {
+        conditions.get(&ResourceId::new(resource)).is_some_and(|condition| *condition != ServiceCondition::Serving)
+    };
+    for problem in problems {
+        let unusable_resources = resources_made_unusable(&problem.kind);
+        let mut resources = resources_kept_from_running(state, problem).into_iter().chain(unusable_resources);
+        if problem.kind.explains_lost_quorum() || resources.any(is_unavailable) {
+            problem.severity = ProblemSeverity::Critical;
+        }
+    }
+}
+
+/// The resources that run, and that clients may be unable to use because of this problem.
+fn resources_made_unusable(problem: &ProblemKind) -> Vec<&str> {
+    match problem {
+        ProblemKind::ClientLinkDown { unreachable, .. } => unreachable.iter().map(String::as_str).collect(),
+        ProblemKind::CheckFailsEverywhere { resource, .. } | ProblemKind::ExternalCheckFails { resource, .. } => {
+            vec![resource]
+        }
+        ProblemKind::WritesBlocked { resource }
+        | ProblemKind::PrimaryCannotWrite { resource, .. }
+        | ProblemKind::AllBackendsDown { balancer: resource, .. }
+        | ProblemKind::RouteDown { balancer: resource, .. }
+        | ProblemKind::CertificateExpired { balancer: resource, .. } => vec![resource.as_str()],
+        _ => Vec::new(),
+    }
 }
 
 /// Marks the resources that run, but that clients cannot use.
 pub(super) fn mark_unusable_resources(map: &mut MapView, state: &State, status: &StatusView) {
-    let conditions = conditions(state, status);
+    let conditions = conditions(state, &status.detected_problems, status.now_ms);
     for row in map.rows.iter_mut().filter(|row| row.is_up()) {
         if let Some(ServiceCondition::Unusable(cause)) = conditions.get(&ResourceId::new(row.name.as_str())) {
             row.unusable = true;
@@ -36,9 +70,12 @@ pub(super) fn mark_unusable_resources(map: &mut MapView, state: &State, status: 
 /// The services that are down because of a problem. Those in `interrupted`, which also may name resources, count until
 /// they are up: the start that ends a failover is no problem, and may take minutes.
 pub fn outages(map: &MapView, state: &State, status: &StatusView, interrupted: &BTreeSet<String>) -> BTreeSet<String> {
-    let mut affected = resources_with_problems(state, status);
+    let mut affected = BTreeSet::new();
+    for problem in &status.detected_problems {
+        affected.extend(resources_kept_from_running(state, problem));
+    }
     affected.extend(interrupted.iter().map(String::as_str));
-    for (name, condition) in conditions(state, status) {
+    for (name, condition) in conditions(state, &status.detected_problems, status.now_ms) {
         if matches!(condition, ServiceCondition::Unusable(cause) if cause != UnusableCause::ReplicasCatchingUp) {
             affected.insert(name.as_str());
         }
@@ -82,12 +119,13 @@ fn is_slow_first_start(state: &State, problem: &ProblemKind) -> bool {
     state.rollout.excused_until_effective.is_some() && !state.is_in_last_good(&resource_of(instance).into())
 }
 
-fn resources_with_problems<'a>(state: &State, status: &'a StatusView) -> BTreeSet<&'a str> {
-    let mut resources = BTreeSet::new();
-    for problem in status.detected_problems.iter().filter(|problem| !is_slow_first_start(state, &problem.kind)) {
-        resources.extend(problem.waiting.iter().map(String::as_str).chain(problem.kind.instance()).map(resource_of));
-        resources.extend(problem.kind.resource_without_primary().map(|resource| resource.as_str()));
+fn resources_kept_from_running<'a>(state: &State, problem: &'a Problem) -> Vec<&'a str> {
+    if is_slow_first_start(state, &problem.kind) {
+        return Vec::new();
     }
+    let instances = problem.waiting.iter().map(String::as_str).chain(problem.kind.instance());
+    let mut resources = Vec::from_iter(instances.map(resource_of));
+    resources.extend(problem.kind.resource_without_primary().map(|resource| resource.as_str()));
     resources
 }
 

@@ -107,6 +107,7 @@ impl ProblemDetector<'_> {
             | ProblemKind::ReceiverFailing { .. }
             | ProblemKind::DiskFaulty { .. }
             | ProblemKind::Condition { .. }
+            | ProblemKind::Warning(_)
             | ProblemKind::Alarm { needs_ack: false, .. } => None,
         }
     }

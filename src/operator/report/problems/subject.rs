@@ -52,6 +52,7 @@ pub(crate) fn subject(problem: &ProblemKind) -> String {
         Kind::FencingDisabled | Kind::FencingUntested { .. } => FENCING_SETUP_SUBJECT.to_owned(),
         Kind::TargetUnconfirmed { .. } | Kind::NoGoodTarget { .. } => "target".to_owned(),
         Kind::ForgeUnreachable { .. } => "forge".to_owned(),
+        Kind::Warning(warning) => warning.subject.clone(),
         // These exist only as messages, whose numbers change while the problem lasts.
         Kind::ConfigFiles { message, .. } | Kind::Condition { message } => {
             format!("message {}", Digest::of(message.replace(|c: char| !c.is_alphabetic(), "").as_bytes()))

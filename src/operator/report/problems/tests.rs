@@ -342,3 +342,25 @@ fn a_start_that_lacked_its_config_files_has_their_error_as_its_cause() {
     history.last_failure = "start of wiki@n1 was not run: the config files could not be prepared".into();
     expect!["wiki is blocked: its config files cannot be used on n1: failed to read secret `pw`. Next: fix the cause, then run `hafen cleanup wiki`"].assert_eq(&planned_status(&cluster, DEFAULT_CONTEXT).problems[0]);
 }
+
+#[test]
+fn a_warning_degrades_nothing_and_a_problem_is_critical_while_its_service_is_down() {
+    use crate::report::status::tests::StatusContext;
+    use crate::types::{Health, ProblemSeverity, Warning};
+
+    let warning = ProblemKind::Warning(Warning { subject: "keys".into(), message: "a key is not pinned".into() });
+    let status_with =
+        |cluster: &TestCluster, conditions| planned_status(cluster, StatusContext { conditions, ..DEFAULT_CONTEXT });
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["db"]).add_running(&["db@n1"]);
+    let status = status_with(&cluster, vec![warning]);
+    assert_eq!(status.health, Health::Healthy);
+    assert!(status.problems.is_empty() && status.needs_operator.is_empty());
+    assert_eq!(status.warnings, ["a key is not pinned"]);
+    assert_eq!(status.warning_details[0].severity, ProblemSeverity::Warning);
+
+    let is_down = ProblemKind::InstanceBlocked { instance: "db".into(), reason: "why".into(), suggestion: None };
+    assert_eq!(status_with(&cluster, vec![is_down.clone()]).problem_details[0].severity, ProblemSeverity::Degraded);
+    cluster.state.claims.clear();
+    assert_eq!(status_with(&cluster, vec![is_down]).problem_details[0].severity, ProblemSeverity::Critical);
+}

@@ -47,6 +47,7 @@ pub fn view(problem: &Problem) -> ProblemView {
     }
     ProblemView {
         what: summary,
+        severity: problem.severity,
         subject: Some(subject(kind)),
         node: kind.lost_node().map(str::to_owned),
         instance: kind.instance().map(str::to_owned),
@@ -457,6 +458,7 @@ fn describe(kind: &ProblemKind) -> Description {
             if *needs_ack { description.next_step("acknowledge the alarm with `hafen ack --all`") } else { description }
         }
         ProblemKind::Condition { message } => Description::new(message),
+        ProblemKind::Warning(warning) => Description::new(&warning.message),
     }
 }
 

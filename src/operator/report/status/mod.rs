@@ -18,11 +18,13 @@ pub use super::status_input::{StatusInput, UnreplicatedLocalState};
 pub use summary::summary_details;
 
 use super::guests;
+use super::overview::outages::mark_critical_problems;
 use super::problems::{self, ProblemDetector};
 use super::updates::update_view;
 use crate::clock::estimate_log_clock_ms;
 use crate::types::{
-    AlarmView, ApiVersion, GroupView, OverrideView, SignatureView, StatusKind, StatusView, TargetView, compat,
+    AlarmView, ApiVersion, DiskView, GroupView, HostView, OverrideView, Problem, ProblemKind, ProblemSeverity,
+    SignatureView, StatusKind, StatusView, TargetView, Warning, compat,
 };
 use hafen_model::{ResourceId, Spec};
 use hafen_state::{State, Target};
@@ -49,15 +51,14 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
         disks: &disks,
         updates: &updates,
     };
-    let problems = detector.detect();
+    let (mut warnings, mut problems): (Vec<Problem>, Vec<Problem>) =
+        detector.detect().into_iter().partition(|problem| problem.severity == ProblemSeverity::Warning);
+    mark_critical_problems(state, &mut problems, input.now_ms());
     let needs_operator = detector.operator_tasks(&problems);
     let guests = guests::guest_views(state, &problems, &resources);
     let hosts = super::hosts::host_views(state);
-    let mut warnings = guests::frozen_guest_warnings(state);
-    warnings.extend(guests::overdue_backup_warnings(state, input.now_ms()));
-    warnings.extend(super::volumes::nearly_full_warnings(&disks));
-    if !guests.is_empty() {
-        warnings.extend(hosts.iter().flat_map(|host| host.findings.iter().cloned()));
+    for warning in guest_and_volume_warnings(input, &disks, if guests.is_empty() { &[] } else { &hosts }) {
+        warnings.push(ProblemKind::Warning(warning).into());
     }
     // The summary line already says why there is no quorum.
     let listed_problems = problems.iter().filter(|problem| !problem.kind.explains_lost_quorum());
@@ -89,7 +90,8 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
         pending_files: outdated_file_sets.iter().map(ToString::to_string).collect(),
         blocked_files: blocked_file_sets.map(ToString::to_string).collect(),
         needs_operator,
-        warnings,
+        warnings: warnings.iter().map(problems::text::line).collect(),
+        warning_details: warnings.iter().map(problems::text::view).collect(),
         balancers: Vec::new(),
         replication: replication::replication_views(state),
         updates: updates.iter().map(|update| update_view(state, update)).collect(),
@@ -105,6 +107,16 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
     };
     status.summary = summary::summary_line(&status);
     status
+}
+
+fn guest_and_volume_warnings(input: &StatusInput<'_>, disks: &[DiskView], hosts: &[HostView]) -> Vec<Warning> {
+    let mut warnings = guests::frozen_guest_warnings(input.state);
+    warnings.extend(guests::overdue_backup_warnings(input.state, input.now_ms()));
+    warnings.extend(super::volumes::nearly_full_warnings(disks));
+    for host in hosts {
+        warnings.extend(Warning::all_about(&format!("host {}", host.node), host.findings.clone()));
+    }
+    warnings
 }
 
 fn target_view(target: &Target, signature: Option<&SignatureView>) -> TargetView {

@@ -64,11 +64,13 @@ pub struct StatusView {
     /// The problems that certainly last until an operator acts. `hafen wait` gives up on them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs_operator: Vec<OperatorTask>,
-    /// Risks that do not degrade the cluster: secret files that differ between nodes or that all users can read,
-    /// certificates of Balancers that expire soon, services with deleted libraries, the findings of `hafen vm check`,
-    /// and an upgrade or a renewal of keys that is not finished.
+    /// The problems of the lowest severity: risks that do not degrade the cluster, such as a certificate that expires
+    /// soon, a failed job, or an upgrade that is not finished. They are not in `problems`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The entries of `warnings`, in the same order, with their parts in separate fields.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warning_details: Vec<super::ProblemView>,
     /// The Balancers, sorted by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub balancers: Vec<super::BalancerView>,
