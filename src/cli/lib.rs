@@ -26,6 +26,7 @@ use hafen_agent::child::safe_paths;
 use hafen_agent::guest::storage::write_test;
 use hafen_api::Client;
 use hafen_daemon::DEFAULT_DATA_DIR;
+use help::command::without_hidden_tips;
 use std::future::Future;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -102,6 +103,7 @@ enum CliCommand {
     Sim(sim::SimCommandArgs),
     Completion(help::completion::CompletionArgs),
     Man(help::man::ManArgs),
+    Help(help::command::HelpArgs),
     #[command(hide = true)]
     Hook(cluster::hook::HookArgs),
     #[command(hide = true)]
@@ -256,7 +258,7 @@ fn semantic_version(commit: Option<&str>) -> String {
 }
 
 fn parse(argv: impl IntoIterator<Item = std::ffi::OsString>, commit: Option<&str>) -> Result<Cli, clap::Error> {
-    let matches = build_command().version(version(commit)).try_get_matches_from(argv)?;
+    let matches = build_command().version(version(commit)).try_get_matches_from(argv).map_err(without_hidden_tips)?;
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut build_command()))
 }
 
@@ -330,6 +332,7 @@ fn dispatch(cli: Cli, commit: Option<&str>) -> Result<Exit, CliError> {
         CliCommand::Sim(args) => sim::run(args),
         CliCommand::Completion(args) => help::completion::run(args),
         CliCommand::Man(args) => help::man::run(args, build_command()),
+        CliCommand::Help(args) => Ok(help::command::run(args, build_command())),
         CliCommand::Hook(args) => block_on(cluster::hook::run(args, &context)),
         CliCommand::Disk(command) => block_on(operate::vm::disk::run(command, &context)),
         CliCommand::TestWrite { directory } => std::process::exit(write_test::run_in_child(directory)),

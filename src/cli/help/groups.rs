@@ -6,50 +6,26 @@ use clap::Command;
 use std::fmt::Write;
 
 /// The heading of each group, and its commands with the most frequently used first.
-const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
+const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
     (
-        "Before a push",
-        &["new", "secret", "validate", "fmt", "diff", "plan", "simulate", "explain", "render", "comment"],
-    ),
-    (
-        "Daily operation",
+        "Common commands",
         &[
-            "status",
-            "overview",
-            "login",
-            "why",
-            "events",
-            "history",
-            "output",
-            "logs",
-            "wait",
-            "restart",
-            "stop",
-            "start",
-            "drain",
-            "undrain",
-            "move",
-            "maintenance",
-            "vm",
-            "disk",
-            "confirm",
+            "status", "why", "logs", "events", "history", "login", "new", "secret", "validate", "plan", "wait",
+            "rollback", "restart", "move", "drain", "undrain", "cleanup", "fence", "init", "join",
         ],
     ),
-    (
-        "Troubleshooting and recovery",
-        &["cleanup", "ack", "fence", "rollback", "revert", "suspend", "resume", "recover", "promote", "rejoin"],
-    ),
+    ("Before a push", &["fmt", "diff", "simulate", "explain", "render", "comment"]),
+    ("Daily operation", &["overview", "output", "stop", "start", "maintenance", "vm", "disk", "confirm"]),
+    ("Troubleshooting and recovery", &["ack", "revert", "suspend", "resume", "recover", "promote", "rejoin"]),
     (
         "Setup and administration",
         &[
             "playground",
             "import",
-            "init",
             "token",
             "sessions",
             "metrics",
             "notify",
-            "join",
             "leave",
             "renumber",
             "keygen",
@@ -59,6 +35,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
             "schema",
             "completion",
             "man",
+            "help",
         ],
     ),
 ];
@@ -151,6 +128,7 @@ mod tests {
         // clap's own heading `Commands:` must not be among these.
         let headings: Vec<&str> = help.lines().filter(|line| !line.starts_with(' ') && line.ends_with(':')).collect();
         expect![[r#"
+            Common commands:
             Before a push:
             Daily operation:
             Troubleshooting and recovery:

@@ -1,5 +1,6 @@
 //! `hafen events`: prints what happened in the cluster.
 
+use super::selection::Selection;
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
@@ -13,21 +14,29 @@ use std::time::Duration;
 const MAX_EVENT_LINE_BYTES: usize = 1024 * 1024;
 /// The pause before a workstation continues with any node.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+const DEFAULT_COUNT: usize = 100;
 
 /// Show what happened in the cluster, oldest first
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen events
+  hafen events db --since 12h
   hafen events -n 20 -f
   hafen events -v
   hafen events -f -o json | jq 'select(.kind == \"Failed\")'")]
 pub struct EventsArgs {
+    /// Show only the events of this node, resource, group or clone
+    #[arg(value_name = "NODE|RESOURCE")]
+    name: Option<String>,
+    /// Show only events since this time: `12h`, `18:30`, `yesterday`, `2026-05-01T12:00`
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
     /// Keep running and print new events as they happen
     #[arg(short, long)]
     follow: bool,
-    /// Show at most this many events: the newest, or the first ones after --after
-    #[arg(short = 'n', long, default_value_t = 100, value_name = "COUNT")]
-    count: usize,
+    /// Show at most this many events: the newest, or the first ones after --after [default: 100, or all with --since]
+    #[arg(short = 'n', long, value_name = "COUNT")]
+    count: Option<usize>,
     /// Show only events after this log index (the number in the second column)
     #[arg(long, value_name = "INDEX")]
     after: Option<u64>,
@@ -38,9 +47,37 @@ pub struct EventsArgs {
     format: OutputFormatArgs,
 }
 
-impl EventsArgs {
+/// Which events are printed.
+struct EventFilter {
+    selection: Option<Selection>,
+    since_ms: u64,
+    after: Option<u64>,
+    count: usize,
+    shows_bookkeeping: bool,
+}
+
+impl EventFilter {
+    async fn new(args: &EventsArgs, client: &Client) -> Result<Self, CliError> {
+        let mut filter = Self {
+            selection: None,
+            since_ms: 0,
+            after: args.after,
+            count: args.count.unwrap_or(if args.since.is_some() { usize::MAX } else { DEFAULT_COUNT }),
+            shows_bookkeeping: args.verbose || args.format.output == OutputFormat::Json,
+        };
+        if let Some(since) = &args.since {
+            filter.since_ms = term::parse_past_time(since, &jiff::ZonedDateTime::now())?;
+        }
+        if let Some(name) = &args.name {
+            filter.selection = Some(Selection::new(name, &client.call(endpoints::STATUS).await?));
+        }
+        Ok(filter)
+    }
+
     fn shows(&self, event: &EventView) -> bool {
-        self.verbose || self.format.output == OutputFormat::Json || !EventLine::from(event).is_bookkeeping()
+        event.at_ms >= self.since_ms
+            && (self.shows_bookkeeping || !EventLine::from(event).is_bookkeeping())
+            && self.selection.as_ref().is_none_or(|selection| selection.has_event(event))
     }
 
     /// Drops the events beyond `count` shown ones: the oldest, or with `--after` the newest. In that case the events of
@@ -61,7 +98,13 @@ impl EventsArgs {
 
 pub async fn run(args: &EventsArgs, context: &CliContext) -> Result<Exit, CliError> {
     let client = context.client()?;
-    let view = fetch(&client, args).await?;
+    let filter = EventFilter::new(args, &client).await?;
+    let mut view = fetch(&client, &filter).await?;
+    let mut last_index = view.events.last().map(|event| event.index).or(args.after);
+    view.events.retain(|event| filter.shows(event));
+    if let Some(selection) = filter.selection.as_ref().filter(|_| view.events.is_empty()) {
+        selection.ensure_exists()?;
+    }
     if args.format.output == OutputFormat::Json && !args.follow {
         term::print_json(&view)?;
         return Ok(Exit::Ok);
@@ -72,11 +115,10 @@ pub async fn run(args: &EventsArgs, context: &CliContext) -> Result<Exit, CliErr
     if !args.follow {
         return Ok(Exit::Ok);
     }
-    let mut last_index = view.events.last().map(|event| event.index).or(args.after);
-    follow(&client, &mut last_index, args).await?;
+    follow(&client, &mut last_index, &filter, args).await?;
     while client.is_remote() {
         tokio::time::sleep(RECONNECT_DELAY).await;
-        follow(&client, &mut last_index, args).await?;
+        follow(&client, &mut last_index, &filter, args).await?;
     }
     Err(CliError::new(CliErrorKind::Unreachable, "the daemon closed the connection")
         .hint("run `hafen status` to check whether it is running again"))
@@ -84,14 +126,20 @@ pub async fn run(args: &EventsArgs, context: &CliContext) -> Result<Exit, CliErr
 
 /// Fetches `count` events that are shown, and the hidden ones between them. The daemon counts both kinds, so the
 /// request is repeated with a higher limit until there are enough or the daemon has no more.
-async fn fetch(client: &Client, args: &EventsArgs) -> Result<EventsView, CliError> {
-    let mut limit = args.count;
+async fn fetch(client: &Client, filter: &EventFilter) -> Result<EventsView, CliError> {
+    let mut limit = filter.count.min(DEFAULT_COUNT);
     loop {
         let mut query = vec![("limit", limit.to_string())];
-        query.extend(args.after.map(|after| ("after", after.to_string())));
+        query.extend(filter.after.map(|after| ("after", after.to_string())));
         let mut view: EventsView = client.call(endpoints::EVENTS.query(&query)).await?;
-        if view.events.len() < limit || view.events.iter().filter(|event| args.shows(event)).count() >= args.count {
-            args.truncate(&mut view.events);
+        let oldest_ms = view.events.first().map_or(0, |event| event.at_ms);
+        let has_enough = view.events.iter().filter(|event| filter.shows(event)).count() >= filter.count
+            || (filter.after.is_none() && oldest_ms < filter.since_ms);
+        if has_enough || view.events.len() < limit {
+            if !has_enough && filter.after.is_none() && filter.since_ms > 0 {
+                term::print_stderr(&format!("the events of this node begin at {}", term::format_time(oldest_ms)));
+            }
+            filter.truncate(&mut view.events);
             return Ok(view);
         }
         limit = limit.saturating_mul(2);
@@ -99,7 +147,12 @@ async fn fetch(client: &Client, args: &EventsArgs) -> Result<EventsView, CliErro
 }
 
 /// Prints the events after an index as they happen, and advances that index, until the stream ends or breaks.
-async fn follow(client: &Client, after: &mut Option<u64>, args: &EventsArgs) -> Result<(), CliError> {
+async fn follow(
+    client: &Client,
+    after: &mut Option<u64>,
+    filter: &EventFilter,
+    args: &EventsArgs,
+) -> Result<(), CliError> {
     let query = after.map(|index| ("after", index.to_string()));
     let mut stream = client.stream(endpoints::FOLLOW_EVENTS.path(), query.as_slice()).await?;
     let mut buffer: Vec<u8> = Vec::new();
@@ -110,7 +163,9 @@ async fn follow(client: &Client, after: &mut Option<u64>, args: &EventsArgs) -> 
             let event: EventView = serde_json::from_slice(&line).map_err(|error| {
                 CliError::new(CliErrorKind::Unreachable, format!("the daemon sent an invalid event: {error}"))
             })?;
-            print_event(&event, args)?;
+            if filter.shows(&event) {
+                print_event(&event, args)?;
+            }
             *after = Some(event.index);
         }
         if buffer.len() > MAX_EVENT_LINE_BYTES {
@@ -120,10 +175,9 @@ async fn follow(client: &Client, after: &mut Option<u64>, args: &EventsArgs) -> 
     Ok(())
 }
 
-/// Prints an event as one line of text, or as one line of JSON, unless it is hidden.
+/// Prints an event as one line of text, or as one line of JSON.
 fn print_event(event: &EventView, args: &EventsArgs) -> Result<(), CliError> {
     match args.format.output {
-        OutputFormat::Text if !args.shows(event) => Ok(()),
         OutputFormat::Text if args.verbose => term::print(&format_line(event, &EventLine::from(event).verbose_text())),
         OutputFormat::Text => term::print(&format_event(event)),
         OutputFormat::Json => {
@@ -210,9 +264,8 @@ mod tests {
     #[test]
     fn only_shown_events_count_against_the_limit() {
         use EventKind::{Claimed, Started};
-        let shown_indexes = |verbose, after| {
-            let format = OutputFormatArgs { output: OutputFormat::Text };
-            let args = EventsArgs { follow: false, count: 2, after, verbose, format };
+        let shown_indexes = |shows_bookkeeping, after| {
+            let filter = EventFilter { selection: None, since_ms: 0, after, count: 2, shows_bookkeeping };
             let mut events = Vec::new();
             for (index, kind) in [(1, Started), (2, Claimed), (3, Started), (3, Started), (4, Started), (5, Claimed)] {
                 let (node, instance, text) = (None, None, String::new());
@@ -227,8 +280,8 @@ mod tests {
                     bookkeeping: false,
                 });
             }
-            args.truncate(&mut events);
-            events.iter().filter(|event| args.shows(event)).map(|event| event.index).collect::<Vec<_>>()
+            filter.truncate(&mut events);
+            events.iter().filter(|event| filter.shows(event)).map(|event| event.index).collect::<Vec<_>>()
         };
         assert_eq!(shown_indexes(false, None), [3, 4]);
         assert_eq!(shown_indexes(true, None), [4, 5]);

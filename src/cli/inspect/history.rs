@@ -9,8 +9,9 @@ use hafen_api::types::{HistoryCommit, HistoryView, SignatureState, Standing};
 
 /// Show the commit history of the deployed revision, with signatures
 ///
-/// Newest first. Signatures are shown if the Cluster document has rules for them (`signatures`). They are checked
-/// against the signers that the deployed revision lists.
+/// Newest first, with the commits that were rolled back. The time is that of the deployment if this node remembers it,
+/// and else that of the commit. Signatures are shown if the Cluster document has rules for them (`signatures`). They
+/// are checked against the signers that the deployed revision lists.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen history
@@ -37,13 +38,16 @@ fn format_text(history: &HistoryView) -> String {
     if history.commits.is_empty() {
         return "nothing has been pushed yet\n".to_owned();
     }
-    term::format_table(&history.commits.iter().map(commit_row).collect::<Vec<_>>())
+    let undone_rows = history.undone_commits.iter().map(|commit| commit_row(commit, true));
+    let rows = history.commits.iter().map(|commit| commit_row(commit, false));
+    term::format_table(&Vec::from_iter(undone_rows.chain(rows)))
 }
 
-fn commit_row(commit: &HistoryCommit) -> Vec<String> {
+fn commit_row(commit: &HistoryCommit, is_undone: bool) -> Vec<String> {
     let target_label = match commit.standing {
         Standing::Target => term::style_success("deployed"),
         Standing::LastGood => "last good".to_owned(),
+        _ if is_undone || commit.rolled_back_ms.is_some() => term::style_error("rolled back"),
         Standing::Past | Standing::Other => String::new(),
     };
     let signature_text = commit.signature.as_ref().map(|signature| match signature.state {
@@ -53,7 +57,7 @@ fn commit_row(commit: &HistoryCommit) -> Vec<String> {
     });
     vec![
         status::short_revision(&commit.revision).to_owned(),
-        format_utc_date(commit.time),
+        term::format_time(commit.accepted_ms.unwrap_or(commit.time.max(0).unsigned_abs().saturating_mul(1_000))),
         target_label,
         commit.author.clone(),
         signature_text.unwrap_or_default(),
@@ -85,6 +89,7 @@ mod tests {
             time: 1_777_636_800,
             standing,
             accepted_ms: None,
+            rolled_back_ms: None,
             signature: Some(SignatureView { state, signer: signer.map(Into::into), key: None, why: None }),
         };
         let history = HistoryView {
@@ -93,6 +98,10 @@ mod tests {
                 commit(Standing::LastGood, SignatureState::Unsigned, None),
                 HistoryCommit { signature: None, ..commit(Standing::Past, SignatureState::Good, None) },
             ],
+            undone_commits: vec![HistoryCommit {
+                accepted_ms: Some(1_777_640_400_000),
+                ..commit(Standing::Past, SignatureState::Unsigned, None)
+            }],
             ..HistoryView::default()
         };
         expect_golden("history.txt", &format_text(&history));

@@ -6,6 +6,7 @@ pub(crate) mod logs;
 pub(crate) mod metrics;
 pub(crate) mod output;
 pub(crate) mod overview;
+mod selection;
 pub(crate) mod status;
 pub(crate) mod wait;
 pub(crate) mod why;

@@ -65,6 +65,10 @@ pub async fn undrain(args: &UndrainArgs, context: &CliContext) -> Result<Exit, C
     let guests = if args.return_guests { guests_moved_by_drain(context, node).await? } else { BTreeSet::new() };
     run_operation(context, Operation::Undrain { node: node.clone() }, options).await?;
     for resource in guests {
+        if options.prints_json {
+            term::print_stderr(&format!("{resource} would move back to {node}"));
+            continue;
+        }
         if options.dry_run {
             term::print(&format!("{resource} would move back to {node}\n"))?;
             continue;

@@ -3,14 +3,31 @@
 
 use super::effect::OperationEffectWaiter;
 use super::relocation;
-use crate::CliContext;
 use crate::author::plan;
 use crate::error::{CliError, Exit};
 use crate::print::changes::Detail;
 use crate::print::term;
+use crate::{CliContext, OutputFormat};
 use hafen_api::endpoints;
 use hafen_api::types::{OperateRequest, Operation, OperationView, PlanView, StatusView};
 use std::time::{Duration, Instant};
+
+#[derive(Debug, clap::Args)]
+pub struct DryRunArgs {
+    /// Show what would happen, but do nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Output format of --dry-run
+    #[arg(short, long, value_enum, value_name = "FORMAT", requires = "dry_run")]
+    output: Option<OutputFormat>,
+}
+
+impl DryRunArgs {
+    pub fn options(&self) -> OperationOptions<'static> {
+        let prints_json = self.output == Some(OutputFormat::Json);
+        OperationOptions { dry_run: self.dry_run, prints_json, ..Default::default() }
+    }
+}
 
 /// The options for an operation that creates an override, such as a drain. The override lasts until it is cleared or
 /// expires.
@@ -22,19 +39,13 @@ pub struct OverrideArgs {
     /// When the override expires: `10m`, `18:30`, `2026-05-01T12:00`
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Show what would happen, but do nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    dry_run: DryRunArgs,
 }
 
 impl OverrideArgs {
     pub fn options(&self) -> OperationOptions<'_> {
-        OperationOptions {
-            reason: &self.reason,
-            until: self.until.as_deref(),
-            dry_run: self.dry_run,
-            ..Default::default()
-        }
+        OperationOptions { reason: &self.reason, until: self.until.as_deref(), ..self.dry_run.options() }
     }
 
     /// Like [`OverrideArgs::options`], for a command that also has `--force` and waits for its effect.
@@ -49,14 +60,13 @@ pub struct ImmediateOperationArgs {
     /// Your reason, shown with the event
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
-    /// Show what would happen, but do nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    dry_run: DryRunArgs,
 }
 
 impl ImmediateOperationArgs {
     pub fn options(&self) -> OperationOptions<'_> {
-        OperationOptions { reason: &self.reason, dry_run: self.dry_run, ..Default::default() }
+        OperationOptions { reason: &self.reason, ..self.dry_run.options() }
     }
 }
 
@@ -85,6 +95,7 @@ pub struct OperationOptions<'a> {
     /// The value of `--until`.
     pub until: Option<&'a str>,
     pub dry_run: bool,
+    pub prints_json: bool,
     pub force: bool,
     /// How long to wait for the effect. None means to return as soon as the operation is committed.
     pub wait_timeout: Option<Duration>,
@@ -127,6 +138,10 @@ pub async fn run_operation(
         super::revert::list_undone_commits(&client).await;
     }
     print_operation_warnings(&response);
+    if options.prints_json {
+        term::print_json(&response)?;
+        return Ok(Exit::Ok);
+    }
     if let Some(plan_view) = &response.plan {
         term::print(&format_dry_run(&request.operation, &response.summary, plan_view))?;
         return Ok(Exit::Ok);

@@ -1,7 +1,7 @@
 //! `hafen restart`: stops a service and starts it again where it ran.
 
 use super::effect::{OperationEffectWaiter, STATUS_HINT, timeout_error};
-use super::request::{OperationOptions, print_operation_warnings, run_operation};
+use super::request::{DryRunArgs, OperationOptions, print_operation_warnings, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
@@ -38,9 +38,8 @@ pub struct RestartArgs {
     /// How long to wait before giving up with exit code 124
     #[arg(long, default_value = "10m", value_parser = term::parse_duration, value_name = "TIME")]
     timeout: Duration,
-    /// Show what would stop, but do nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    dry_run: DryRunArgs,
 }
 
 pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliError> {
@@ -52,15 +51,16 @@ pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliEr
         has_created_move_override: Cell::new(false),
         request_lock: Arc::default(),
     };
-    if !args.dry_run {
+    let is_dry_run = args.dry_run.dry_run;
+    if !is_dry_run {
         restart.steps.ensure_not_stopped(&restart.fetch_status().await?)?;
     }
     let prediction = restart.predict_stop().await?;
     if prediction.has_rolling_restart {
         return restart_in_turn(args, context).await;
     }
-    if args.dry_run {
-        let options = OperationOptions { reason: &args.reason, dry_run: true, ..Default::default() };
+    if is_dry_run {
+        let options = OperationOptions { reason: &args.reason, ..args.dry_run.options() };
         let resource = args.resource.clone();
         let operation =
             if prediction.accepts_restart { Operation::Restart { resource } } else { Operation::Stop { resource } };
@@ -74,9 +74,9 @@ pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliEr
 
 async fn restart_in_turn(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliError> {
     let wait_timeout = Some(args.timeout);
-    let options = OperationOptions { reason: &args.reason, dry_run: args.dry_run, wait_timeout, ..Default::default() };
+    let options = OperationOptions { reason: &args.reason, wait_timeout, ..args.dry_run.options() };
     run_operation(context, Operation::RollingRestart { resource: args.resource.clone() }, options).await?;
-    if !args.dry_run {
+    if !options.dry_run {
         print_done(&args.resource);
     }
     Ok(Exit::Ok)

@@ -1,5 +1,6 @@
 //! `hafen revert`: reverts in git what `hafen rollback` or a failed trial has undone in the cluster.
 
+use super::request::DryRunArgs;
 use crate::CliContext;
 use crate::author::plan;
 use crate::error::{CliError, CliErrorKind, Exit};
@@ -28,9 +29,8 @@ pub struct RevertArgs {
     /// The author of the commit, as `NAME <MAIL>`; default: git's author, or on a node your user name
     #[arg(long, env = "HAFEN_AUTHOR")]
     author: Option<String>,
-    /// Show what would happen, but do nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    dry_run: DryRunArgs,
 }
 
 pub async fn run(args: &RevertArgs, context: &CliContext) -> Result<Exit, CliError> {
@@ -38,10 +38,14 @@ pub async fn run(args: &RevertArgs, context: &CliContext) -> Result<Exit, CliErr
     let author = commit_author(args.author.as_deref(), &client);
     let request = RevertRequest { author, reason: args.reason.clone(), ..RevertRequest::default() };
     let preview: EditView = client.call_with(endpoints::REVERT, &request).await?;
+    let options = args.dry_run.options();
+    if options.prints_json {
+        term::print_json(&preview)?;
+    }
     ensure_not_refused(&preview)?;
     list_undone_commits(&client).await;
-    if args.dry_run {
-        if let Some(plan_view) = &preview.check.plan {
+    if options.dry_run {
+        if let Some(plan_view) = preview.check.plan.as_ref().filter(|_| !options.prints_json) {
             term::print(&plan::format_text(plan_view, Detail::Concise))?;
         }
         term::print_stderr("dry run: nothing was changed");

@@ -1,6 +1,6 @@
 //! `hafen confirm` and `hafen rollback`: keep the target, or return to the last good one.
 
-use super::request::{OperationOptions, WaitForEffectArgs, run_operation};
+use super::request::{DryRunArgs, OperationOptions, WaitForEffectArgs, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
@@ -32,9 +32,8 @@ pub struct RollbackArgs {
     /// Your reason, shown in the status
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
-    /// Show what would happen, but do nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    dry_run: DryRunArgs,
     /// Roll back even if a push with this effect would need an option, such as `allow-removals`
     #[arg(long)]
     force: bool,
@@ -49,10 +48,9 @@ pub async fn confirm(args: &ConfirmArgs, context: &CliContext) -> Result<Exit, C
 pub async fn rollback(args: &RollbackArgs, context: &CliContext) -> Result<Exit, CliError> {
     let options = OperationOptions {
         reason: &args.reason,
-        until: None,
-        dry_run: args.dry_run,
         force: args.force,
         wait_timeout: args.wait.timeout(),
+        ..args.dry_run.options()
     };
     run_operation(context, Operation::Rollback, options).await
 }

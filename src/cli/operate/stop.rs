@@ -1,6 +1,6 @@
 //! `hafen stop` and `hafen start`: stop a service for a while without a commit, and let it run again.
 
-use super::request::{OperationOptions, OverrideArgs, WaitForEffectArgs, run_operation};
+use super::request::{DryRunArgs, OperationOptions, OverrideArgs, WaitForEffectArgs, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
@@ -39,9 +39,8 @@ pub struct StopArgs {
 pub struct StartArgs {
     /// The resource, group or clone
     resource: String,
-    /// Show what would happen, but do nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    dry_run: DryRunArgs,
     #[command(flatten)]
     wait: WaitForEffectArgs,
 }
@@ -52,7 +51,7 @@ pub async fn stop(args: &StopArgs, context: &CliContext) -> Result<Exit, CliErro
 }
 
 pub async fn start(args: &StartArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let options = OperationOptions { dry_run: args.dry_run, wait_timeout: args.wait.timeout(), ..Default::default() };
+    let options = OperationOptions { wait_timeout: args.wait.timeout(), ..args.dry_run.options() };
     let operation = Operation::Start { resource: args.resource.clone() };
     run_operation(context, operation, options).await
 }

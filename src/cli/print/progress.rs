@@ -1,13 +1,16 @@
 //! Shows on a terminal what a command is waiting for, and for how long it has waited.
 //!
 //! The progress is one line on stderr, which is redrawn in place and erased at the end. If stderr is a pipe or a file,
-//! nothing is written, so that logs contain only results.
+//! nothing is written, so that logs contain only results. Only `hafen wait`, which does nothing else, logs lines then.
 
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 /// How often the line is redrawn during one long request.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(500);
+/// A log gets a changed message after the first of these times, and an unchanged one after the second.
+const MIN_LOG_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_LOG_INTERVAL: Duration = Duration::from_secs(30);
 const ERASE_LINE: &str = "\r\x1b[K";
 /// While wrapping is off, the terminal cuts a long line. A wrapped line could not be erased.
 const WRAPPING_OFF: &str = "\x1b[?7l";
@@ -23,6 +26,8 @@ pub struct ProgressLine {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Style {
     Hidden,
+    /// There is no terminal. The last line was written this long after the start.
+    Logged(Duration),
     /// The terminal cannot erase, so each new message gets a line of its own.
     Appended,
     Redrawn,
@@ -31,6 +36,15 @@ enum Style {
 impl ProgressLine {
     pub fn new() -> Self {
         Self::since(Instant::now())
+    }
+
+    /// Like [`Self::new`], but without a terminal it writes a line now and then.
+    pub fn with_log() -> Self {
+        let mut line = Self::new();
+        if line.style == Style::Hidden {
+            line.style = Style::Logged(Duration::ZERO);
+        }
+        line
     }
 
     /// A line for a later phase of a wait that began at `started_at`.
@@ -70,6 +84,15 @@ impl ProgressLine {
         let seconds = elapsed.as_secs();
         let line = match self.style {
             Style::Hidden => return None,
+            Style::Logged(logged_at) => {
+                let is_new = self.shown_line.as_ref() != Some(&message);
+                if elapsed < logged_at + if is_new { MIN_LOG_INTERVAL } else { MAX_LOG_INTERVAL } {
+                    return None;
+                }
+                let line = format!("[{}:{:02}] waiting: {message}\n", seconds / 60, seconds % 60);
+                (self.style, self.shown_line) = (Style::Logged(elapsed), Some(message));
+                return Some(line);
+            }
             Style::Appended => format!("{message}\n"),
             Style::Redrawn => {
                 format!("{ERASE_LINE}{WRAPPING_OFF}[{}:{:02}] {message}{WRAPPING_ON}", seconds / 60, seconds % 60)
@@ -110,6 +133,17 @@ mod tests {
         }
         line.shown_line = None;
         output.replace(ERASE_LINE, "<erase>").replace(WRAPPING_OFF, "").replace(WRAPPING_ON, "")
+    }
+
+    #[test]
+    fn a_log_gets_each_change_and_a_sign_of_life() {
+        let mut line =
+            ProgressLine { style: Style::Logged(Duration::ZERO), started_at: Instant::now(), shown_line: None };
+        let mut output = String::new();
+        for second in 0..45 {
+            output.extend(line.update(if second < 10 { "db" } else { "web" }, Duration::from_secs(second)));
+        }
+        assert_eq!(output, "[0:02] waiting: db\n[0:10] waiting: web\n[0:40] waiting: web\n");
     }
 
     #[test]

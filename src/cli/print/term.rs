@@ -117,7 +117,7 @@ pub fn format_time_with_millis(ms: u64) -> String {
     parsed.map_or_else(|| format!("{ms} ms"), |timestamp| format!("{timestamp:.3}"))
 }
 
-/// Why the value of `--until` is not accepted.
+/// Why the value of `--until` or `--since` is not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum ParseExpiryTimeError {
     #[error("`{0}` is not a valid time: use `10m`, `18:30`, `2026-05-01T12:00` or `2026-05-01T12:00:00Z`")]
@@ -140,7 +140,7 @@ pub fn parse_expiry_time(text: &str, now: &jiff::ZonedDateTime) -> Result<u64, P
     let now_ms = unix_ms(now.timestamp());
     let until_ms = match hafen_model::duration::parse(text) {
         Ok(duration) => now_ms.saturating_add(duration.as_millis() as u64),
-        Err(_) => unix_ms(parse_timestamp(text, now)?),
+        Err(_) => unix_ms(parse_timestamp(text, now, Direction::Future)?),
     };
     if until_ms <= now_ms {
         return Err(ParseExpiryTimeError::InThePast(text.to_owned()));
@@ -148,8 +148,30 @@ pub fn parse_expiry_time(text: &str, now: &jiff::ZonedDateTime) -> Result<u64, P
     Ok(until_ms)
 }
 
-/// Parses RFC 3339, a local date and time, or the next occurrence of a local time of day.
-fn parse_timestamp(text: &str, now: &jiff::ZonedDateTime) -> Result<jiff::Timestamp, ParseExpiryTimeError> {
+/// Like [`parse_expiry_time`], but a duration and a time of day count backwards. It also takes `today` and `yesterday`.
+pub fn parse_past_time(text: &str, now: &jiff::ZonedDateTime) -> Result<u64, ParseExpiryTimeError> {
+    if let Ok(duration) = hafen_model::duration::parse(text) {
+        return Ok(unix_ms(now.timestamp()).saturating_sub(duration.as_millis() as u64));
+    }
+    Ok(unix_ms(match text {
+        "today" => now.start_of_day()?.timestamp(),
+        "yesterday" => now.yesterday()?.start_of_day()?.timestamp(),
+        _ => parse_timestamp(text, now, Direction::Past)?,
+    }))
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Direction {
+    Past,
+    Future,
+}
+
+/// Parses RFC 3339, a local date and time, or the nearest occurrence of a local time of day.
+fn parse_timestamp(
+    text: &str,
+    now: &jiff::ZonedDateTime,
+    direction: Direction,
+) -> Result<jiff::Timestamp, ParseExpiryTimeError> {
     if let Ok(timestamp) = text.parse::<jiff::Timestamp>() {
         return Ok(timestamp);
     }
@@ -161,8 +183,12 @@ fn parse_timestamp(text: &str, now: &jiff::ZonedDateTime) -> Result<jiff::Timest
         && let Ok(time_of_day) = text.parse::<jiff::civil::Time>()
     {
         let time_today = now.date().to_datetime(time_of_day).to_zoned_datetime(now.time_zone().clone())?;
-        let next_occurrence = if &time_today > now { time_today } else { time_today.tomorrow()? };
-        return Ok(next_occurrence.timestamp());
+        let occurrence = match direction {
+            Direction::Future if &time_today <= now => time_today.tomorrow()?,
+            Direction::Past if &time_today > now => time_today.yesterday()?,
+            Direction::Future | Direction::Past => time_today,
+        };
+        return Ok(occurrence.timestamp());
     }
     Err(ParseExpiryTimeError::UnknownFormat(text.to_owned()))
 }
@@ -229,6 +255,20 @@ pub fn write_output_file(file: &std::path::Path, bytes: &[u8]) -> Result<(), Cli
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_past_time_counts_backwards() {
+        let now: jiff::ZonedDateTime = "2026-05-01T12:00:00+00:00[UTC]".parse().unwrap();
+        for (text, expected) in [
+            ("90m", "2026-05-01T10:30:00Z"),
+            ("08:00", "2026-05-01T08:00:00Z"),
+            ("18:00", "2026-04-30T18:00:00Z"),
+            ("yesterday", "2026-04-30T00:00:00Z"),
+            ("2026-04-02", "2026-04-02T00:00:00Z"),
+        ] {
+            assert_eq!(format_time(parse_past_time(text, &now).unwrap()), expected);
+        }
+    }
 
     #[test]
     fn columns_line_up_whatever_their_colour() {

@@ -32,3 +32,23 @@ fn wrong_usage_is_64_and_help_is_0() {
     assert_eq!(exit_code_for(&["hafen", "drain"]), 64);
     assert_eq!(exit_code_for(&["hafen", "--version"]), 0);
 }
+
+#[test]
+fn no_tip_proposes_a_hidden_command() {
+    let error_for = |word: &str| parse(["hafen".into(), word.into()], None).unwrap_err().to_string();
+    assert!(error_for("staus").contains("'status'"));
+    for command in Cli::command().get_subcommands().filter(|command| command.is_hide_set()) {
+        let error = error_for(&format!("{}x", command.get_name()));
+        assert!(!error.contains(&format!("'{}'", command.get_name())), "{error}");
+    }
+}
+
+#[test]
+fn every_dry_run_can_print_json() {
+    let mut commands = vec![build_command()];
+    while let Some(command) = commands.pop() {
+        let has_option = |name| command.get_arguments().any(|argument| argument.get_long() == Some(name));
+        assert!(!has_option("dry-run") || has_option("output"), "{}", command.get_name());
+        commands.extend(command.get_subcommands().cloned());
+    }
+}

@@ -32,11 +32,19 @@ const MAX_HISTORY_COMMITS: usize = 500;
 pub(crate) async fn commit_history(daemon: &Daemon, limit: usize) -> Result<HistoryView, ApiError> {
     let state = daemon.log().state();
     let Some(target) = target_revision(&state) else { return Ok(HistoryView::default()) };
-    let commits: Vec<CommitInfo> =
-        run_git(daemon.repo(), move |repo| repo.log(&target, limit.min(MAX_HISTORY_COMMITS)))
-            .await
-            .map_err(|error| ApiError::internal(format!("cannot read the git history on this node: {error}")))?;
-    Ok(history_view(daemon, &state, commits).await)
+    let (limit, tip) = (limit.min(MAX_HISTORY_COMMITS), state.rollout.git_tip.clone());
+    let read_commits = run_git(daemon.repo(), move |repo| {
+        // This node may not have fetched them yet.
+        let undone_commits = tip.and_then(|tip| repo.log_since(Some(&target), &tip, limit).ok());
+        Ok((undone_commits.unwrap_or_default(), repo.log(&target, limit)?))
+    });
+    let (undone_commits, commits) = read_commits
+        .await
+        .map_err(|error| ApiError::internal(format!("cannot read the git history on this node: {error}")))?;
+    let undone_count = undone_commits.len();
+    let mut view = history_view(daemon, &state, undone_commits.into_iter().chain(commits).collect()).await;
+    view.undone_commits = view.commits.drain(..undone_count).collect();
+    Ok(view)
 }
 
 pub(crate) async fn undoable_commits(daemon: &Daemon) -> Result<HistoryView, ApiError> {
@@ -52,7 +60,9 @@ async fn history_view(daemon: &Daemon, state: &State, commits: Vec<CommitInfo>) 
     verify_signatures(daemon, state, commits.iter().map(|commit| commit.revision.clone()).collect()).await;
     let commit_acceptance_times = commit_acceptance_times(daemon);
     for commit in commits {
+        let rollback = state.rollout.rolled_back.iter().find(|rollback| rollback.revision == commit.revision);
         view.commits.push(HistoryCommit {
+            rolled_back_ms: rollback.map(|rollback| rollback.at_ms),
             standing: commit_deployment_status(state, &commit.revision),
             accepted_ms: commit_acceptance_times.get(commit.revision.short()).copied(),
             signature: daemon.signatures().get(&commit.revision),

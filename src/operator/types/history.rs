@@ -15,6 +15,9 @@ pub struct HistoryView {
     pub kind: HistoryKind,
     /// The commits, the newest first. Empty before the first push.
     pub commits: Vec<HistoryCommit>,
+    /// The commits of `main` after the deployed revision, which a rollback has undone. The newest is first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub undone_commits: Vec<HistoryCommit>,
 }
 
 /// One commit in the history of the cluster's manifests.
@@ -33,6 +36,9 @@ pub struct HistoryCommit {
     /// When the commit was deployed, in ms since 1970. Null if this node does not know it: it remembers only the time
     /// since its daemon started.
     pub accepted_ms: Option<u64>,
+    /// When the cluster rolled back from this commit. It remembers the last 16 rollbacks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rolled_back_ms: Option<u64>,
     /// The signature of the commit. Null if the manifests require no signatures, or if there was no time to check it.
     pub signature: Option<SignatureView>,
 }

@@ -40,6 +40,7 @@ pub use author::comment::{CommentOutcome, CommentView};
 pub use author::fmt::{FormattedFile, FormattedResult, FormattedView};
 pub use author::members::{DataKey, EncryptedKey, MemberView, MembersView, RekeyRequest, RekeyView};
 pub use author::render::{RenderedDocumentView, RenderedFileView, RenderedView};
+pub use author::secrets::{SecretView, SecretsView};
 pub use balancers::{BackendHealth, BackendView, BalancerAddressView, BalancerView, CertificateView, UpdateView};
 pub use compat::{ClusterComponent, GuestState, InstancePhase};
 pub use diff::{Change, ChangeKind, DiffView, FieldChange};
@@ -117,6 +118,7 @@ documents! {
     "plan": PlanView, PlanKind = Plan;
     "diff": DiffView, DiffKind = Diff;
     "check": CheckView, CheckKind = Check;
+    "secrets": SecretsView, SecretsKind = Secrets;
     "history": HistoryView, HistoryKind = History;
     "why": WhyView, WhyKind = Why;
     "why-event": EventWhyView, EventWhyKind = EventWhy;

@@ -69,6 +69,8 @@ fn a_commit_that_is_not_healthy_in_time_is_returned_from_and_must_be_fixed() {
         });
         assert_eq!(main_of(&cluster, node), bad_commit, "nobody's history is rewritten");
     }
+    let history = cluster.hafen("n2", "history").ok();
+    assert!(history.trim_start().starts_with(&bad_commit[..10]) && history.contains("rolled back"), "{history}");
     let revision_status = cluster.hafen("n2", &format!("status --revision {bad_commit}"));
     assert!(
         revision_status.status == Some(1) && revision_status.stdout.contains("was rolled back"),

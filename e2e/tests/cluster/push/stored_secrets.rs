@@ -37,6 +37,11 @@ fn a_secret_reaches_a_node_with_a_new_key_without_a_restart() {
     commit_and_push(&cluster);
     wait_for_command(&cluster, "n3", "grep -qx 'hush: ä' /etc/app.conf");
     assert_contains(&on_workstation(&cluster, "hafen secret rekey").ok(), "for the current nodes already");
+    on_workstation(
+        &cluster,
+        "hafen secret list >/run/list && grep 'app .*Z .*fake of' /run/list && ! grep hush /run/list",
+    )
+    .ok();
 
     // With a new key, n3 is like a replaced machine: it must ask another node to decrypt.
     let previous_recipient = n3.sh("hafen keygen --show").ok();

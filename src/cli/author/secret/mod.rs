@@ -1,5 +1,6 @@
 //! `hafen secret`: keeps secrets in the repository, encrypted for the nodes.
 
+mod list;
 mod rekey;
 pub(super) mod store;
 
@@ -24,6 +25,7 @@ use store::Recipients;
 #[command(after_help = "Examples:
   hafen secret set db-password            # asks for the value
   hafen secret set shop-key < shop.key
+  hafen secret list
   hafen secret rekey                      # after a node has joined, left or been replaced")]
 pub struct SecretArgs {
     #[command(subcommand)]
@@ -39,6 +41,12 @@ enum SecretCommand {
   hafen secret set db-password
   hafen secret set shop-key < shop.key")]
     Set(SetArgs),
+    /// List the secrets of the manifests and what uses them, without their values
+    ///
+    /// This includes the files on the nodes that the manifests name. It needs no cluster.
+    #[command(after_help = "Examples:
+  hafen secret list")]
+    List(list::ListArgs),
     /// Encrypt all secrets for the nodes that are in the cluster now
     ///
     /// A node that can read a secret does this, so you need no key of your own. The values stay the same, and the push
@@ -60,6 +68,7 @@ struct SetArgs {
 pub async fn run(args: &SecretArgs, context: &CliContext) -> Result<Exit, CliError> {
     match &args.command {
         SecretCommand::Set(args) => set(args, context).await,
+        SecretCommand::List(args) => list::run(args),
         SecretCommand::Rekey(args) => rekey::run(args, context).await,
     }
 }

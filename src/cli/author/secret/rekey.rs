@@ -43,9 +43,9 @@ fn default_key_file_of_sops() -> Option<PathBuf> {
     Some(config_dir.join("sops/age/keys.txt")).filter(|path| path.exists())
 }
 
-struct StoredSecret {
-    name: String,
-    document: SopsDocument,
+pub(super) struct StoredSecret {
+    pub name: String,
+    pub document: SopsDocument,
 }
 
 impl StoredSecret {
@@ -138,7 +138,7 @@ pub(super) async fn run(rekey_args: &RekeyArgs, context: &CliContext) -> Result<
 }
 
 /// Reads the files in the directory `secrets`. Other SOPS files there are left to `sops`, with a warning.
-fn read_secrets(dir: &Path) -> Result<Vec<StoredSecret>, CliError> {
+pub(super) fn read_secrets(dir: &Path) -> Result<Vec<StoredSecret>, CliError> {
     let mut secrets = Vec::new();
     for file in manifest_dir::read_without_overlay_bases(dir).map_err(CliError::result_unknown)? {
         let Some(name) = stored_secret::name_from_path(&file.path) else { continue };

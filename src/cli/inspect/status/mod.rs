@@ -1,10 +1,12 @@
 //! `hafen status`: prints the health of the cluster in one line, then the details, failures first.
 
 mod nagios;
+mod narrow;
 mod text;
 
 pub use text::{describe_verdict, format_text};
 
+use super::selection::Selection;
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat};
@@ -21,15 +23,20 @@ const MIN_COMMIT_PREFIX_LENGTH: usize = 4;
 
 /// Show the status of the cluster
 ///
-/// Exits 0 if the cluster is healthy or about to become healthy, 1 if it is degraded, 106 if it has no quorum.
+/// Exits 0 if the cluster is healthy or about to become healthy, 1 if it is degraded, 106 if it has no quorum. With a
+/// name, it exits 0 if that node is online or all instances of that service run, and otherwise 1.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen status
+  hafen status db
   hafen status -w
   hafen status -o nagios
   hafen status --revision 3f2a91c
   hafen status --export state.json")]
 pub struct StatusArgs {
+    /// Show only this node, resource, group or clone
+    #[arg(value_name = "NODE|RESOURCE", conflicts_with_all = ["revision", "export"])]
+    name: Option<String>,
     /// Refresh the status every second
     #[arg(short, long)]
     watch: bool,
@@ -62,8 +69,12 @@ pub async fn run(args: &StatusArgs, context: &CliContext) -> Result<Exit, CliErr
     let format = match args.output {
         StatusFormat::Text => OutputFormat::Text,
         StatusFormat::Json => OutputFormat::Json,
-        StatusFormat::Nagios if args.watch || args.revision.is_some() || args.export.is_some() => {
-            return Err(CliError::usage("`-o nagios` cannot be combined with `--watch`, `--revision` or `--export`"));
+        StatusFormat::Nagios
+            if args.name.is_some() || args.watch || args.revision.is_some() || args.export.is_some() =>
+        {
+            return Err(CliError::usage(
+                "`-o nagios` cannot be combined with a name, `--watch`, `--revision` or `--export`",
+            ));
         }
         StatusFormat::Nagios => return nagios::run(context, args.deny_warnings).await,
     };
@@ -74,34 +85,44 @@ pub async fn run(args: &StatusArgs, context: &CliContext) -> Result<Exit, CliErr
         return Ok(Exit::Ok);
     }
     if args.watch {
-        return watch(&client, format).await;
+        return watch(&client, args, format).await;
     }
     let status: StatusView = client.call(endpoints::STATUS).await?;
     if let Some(revision) = &args.revision {
         return report_if_revision_is_target(&status, revision);
     }
-    print_status(&status, format)?;
-    Ok(match exit_code_for_health(status.health) {
-        Exit::Ok if args.deny_warnings && !status.warnings.is_empty() => Exit::NegativeResult,
-        exit => exit,
-    })
+    print_status(status, args, format)
 }
 
-fn print_status(status: &StatusView, format: OutputFormat) -> Result<(), CliError> {
-    match format {
-        OutputFormat::Json => term::print_json(status),
-        OutputFormat::Text => term::print(&format_text(status)),
+fn print_status(mut status: StatusView, args: &StatusArgs, format: OutputFormat) -> Result<Exit, CliError> {
+    let mut exit = exit_code_for_health(status.health);
+    if let Some(name) = &args.name {
+        let selection = Selection::new(name, &status);
+        selection.ensure_exists()?;
+        status = narrow::narrow(status, &selection);
+        if status.health != Health::NoQuorum {
+            exit = Exit::from_yes_or_no(narrow::is_up(&status, &selection));
+        }
     }
+    match format {
+        OutputFormat::Json => term::print_json(&status)?,
+        OutputFormat::Text if args.name.is_some() => term::print(&text::format_narrowed_text(&status))?,
+        OutputFormat::Text => term::print(&format_text(&status))?,
+    }
+    if exit == Exit::Ok && args.deny_warnings && !status.warnings.is_empty() {
+        return Ok(Exit::NegativeResult);
+    }
+    Ok(exit)
 }
 
 /// Redraws the status until interrupted. While the daemon cannot be reached, shows the error instead.
-async fn watch(client: &Client, format: OutputFormat) -> Result<Exit, CliError> {
+async fn watch(client: &Client, args: &StatusArgs, format: OutputFormat) -> Result<Exit, CliError> {
     let clear_screen_sequence = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
     loop {
         match client.call(endpoints::STATUS).await {
             Ok(status) => {
                 term::print(clear_screen_sequence)?;
-                print_status(&status, format)?;
+                print_status(status, args, format)?;
             }
             Err(error) => term::print(&format!("{clear_screen_sequence}{}\n", CliError::from(error).render()))?,
         }

@@ -14,6 +14,25 @@ type Row = Vec<String>;
 
 /// The complete status as styled text.
 pub fn format_text(status: &StatusView) -> String {
+    let mut text = format_summary(status) + &target_commit_line(status) + &format_sections(status);
+    let remaining_problems = format_problems(status, usize::from(status.health == Health::Degraded));
+    if !remaining_problems.is_empty() {
+        text += &format!("\n{}\n{remaining_problems}", term::bold("other problems"));
+    }
+    text
+}
+
+/// The status of one node or service. The summary of the cluster may be about something else, so it is left out.
+pub(super) fn format_narrowed_text(status: &StatusView) -> String {
+    let mut text = if status.health == Health::NoQuorum { format_summary(status) } else { String::new() };
+    text += &target_commit_line(status);
+    if !status.problems.is_empty() {
+        text += &format!("\n{}\n{}", term::bold("problems"), format_problems(status, 0));
+    }
+    text + &format_sections(status)
+}
+
+fn format_sections(status: &StatusView) -> String {
     let last_fencing = status.fencing.first().map(|attempt| fencing_attempt_rows(attempt, status));
     let sections: [(&str, Vec<Row>); 13] = [
         ("nodes", status.nodes.iter().map(|node| node_row(node, status)).collect()),
@@ -30,7 +49,7 @@ pub fn format_text(status: &StatusView) -> String {
         ("warnings", status.warnings.iter().map(|warning| vec![warning.clone()]).collect()),
         ("webhooks", Vec::from_iter(refused_webhooks_row(status))),
     ];
-    let mut text = format_summary(status) + &target_commit_line(status);
+    let mut text = String::new();
     if let Some(pair) = &status.pair {
         text += &format!("pair: {}\n", pair.summary);
     }
@@ -41,10 +60,6 @@ pub fn format_text(status: &StatusView) -> String {
         if !rows.is_empty() {
             text += &format!("\n{}\n{}", term::bold(title), term::format_table(&rows));
         }
-    }
-    let remaining_problems = format_remaining_problems(status);
-    if !remaining_problems.is_empty() {
-        text += &format!("\n{}\n{remaining_problems}", term::bold("other problems"));
     }
     text
 }
@@ -383,9 +398,8 @@ fn refused_webhooks_row(status: &StatusView) -> Option<Row> {
     Some(vec![term::style_warning("refused"), refused_count_text, age, last_refusal.why.clone()])
 }
 
-/// The problems that the summary does not show. The summary of a degraded cluster shows the first problem.
-fn format_remaining_problems(status: &StatusView) -> String {
-    let count_in_summary = if status.health == Health::Degraded { 1 } else { 0 };
+/// The problems that the summary does not show.
+fn format_problems(status: &StatusView, count_in_summary: usize) -> String {
     if let Some(remaining_problems @ [_, ..]) = status.problem_details.get(count_in_summary..) {
         return problems::format_list(remaining_problems);
     }

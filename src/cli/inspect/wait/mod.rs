@@ -69,7 +69,7 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
     }
     let client = context.client()?;
     let deadline = Instant::now() + args.timeout;
-    let mut progress_line = ProgressLine::new();
+    let mut progress_line = ProgressLine::with_log();
     let mut operator_timer = SustainedConditionTimer::new(OPERATOR_NEEDED_CONFIRMATION);
     let mut blocked_timer = SustainedConditionTimer::new(BLOCKED_RESOURCE_TIMEOUT);
     let mut idle_timer = SustainedConditionTimer::new(IDLE_UNHEALTHY_TIMEOUT);
@@ -105,6 +105,7 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
                     if args.conditions.is_empty() && status.health == Health::Degraded {
                         term::print_warning(&status.summary);
                     }
+                    term::print_stderr(&describe_success(status, &conditions));
                     return Ok(Exit::Ok);
                 };
                 pending_reason
@@ -146,6 +147,18 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
         }
         tokio::time::sleep(STATUS_POLL_INTERVAL).await;
     }
+}
+
+fn describe_success(status: &StatusView, conditions: &[WaitCondition]) -> String {
+    let mut facts = vec!["deployed"];
+    if conditions.contains(&WaitCondition::Confirmed) && status.rollout.trial == TrialView::Passed {
+        facts.push("confirmed");
+    }
+    if conditions.contains(&WaitCondition::Healthy) {
+        facts.push("healthy");
+    }
+    let revision = status.target.as_ref().map_or("", |target| short_revision(&target.revision));
+    format!("done: revision {revision} is {}", hafen_api::report::text::join_names(&facts))
 }
 
 /// Such a replica is no problem yet, but the next drain of a script would be refused.

@@ -3,7 +3,7 @@
 use super::{operate_and_watch, print_guests_or_disks};
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::operate::effect::{STATUS_HINT, STATUS_POLL_INTERVAL};
-use crate::operate::request::{OperationOptions, WaitForEffectArgs, run_operation};
+use crate::operate::request::{DryRunArgs, OperationOptions, WaitForEffectArgs, run_operation};
 use crate::print::progress::ProgressLine;
 use crate::print::term;
 use crate::{CliContext, OutputFormatArgs};
@@ -72,9 +72,8 @@ pub enum DiskSubcommand {
         /// Where it will write
         #[arg(long, value_name = "LOCATION")]
         to: String,
-        /// Show what would happen, but do nothing
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        dry_run: DryRunArgs,
     },
 }
 
@@ -82,9 +81,8 @@ pub enum DiskSubcommand {
 pub struct DiskArgs {
     /// The disk, as `hafen disk list` names it
     disk: String,
-    /// Show what would happen, but do nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    dry_run: DryRunArgs,
 }
 
 pub async fn run(command: &DiskSubcommand, context: &CliContext) -> Result<Exit, CliError> {
@@ -96,8 +94,7 @@ pub async fn run(command: &DiskSubcommand, context: &CliContext) -> Result<Exit,
         }
         DiskSubcommand::Switch { resource, path, from, to, dry_run } => {
             let [resource, path, from, to] = [resource, path, from, to].map(String::clone);
-            let options = OperationOptions { dry_run: *dry_run, ..Default::default() };
-            run_operation(context, Operation::SwitchDisk { resource, path, from, to }, options).await
+            run_operation(context, Operation::SwitchDisk { resource, path, from, to }, dry_run.options()).await
         }
         DiskSubcommand::Accept { disk_args, on } => {
             let operation = Operation::AcceptDisk { disk: disk_args.disk.clone(), node: on.clone() };
@@ -105,11 +102,11 @@ pub async fn run(command: &DiskSubcommand, context: &CliContext) -> Result<Exit,
         }
         DiskSubcommand::Destroy { disk_args, yes, wait } => {
             let disk = &disk_args.disk;
-            if !yes && !disk_args.dry_run {
+            if !yes && !disk_args.options().dry_run {
                 confirm_disk_destruction(context, disk).await?;
             }
             run_operation(context, Operation::DestroyDisk { disk: disk.clone() }, disk_args.options()).await?;
-            if !disk_args.dry_run
+            if !disk_args.options().dry_run
                 && let Some(timeout) = wait.timeout()
             {
                 wait_until_disk_destroyed(context, disk, timeout).await?;
@@ -122,7 +119,7 @@ pub async fn run(command: &DiskSubcommand, context: &CliContext) -> Result<Exit,
 async fn format_device(context: &CliContext, args: &DiskArgs, wait: &WaitForEffectArgs) -> Result<Exit, CliError> {
     let name = &args.disk;
     let operation = Operation::FormatDisk { disk: name.clone() };
-    let (false, Some(timeout)) = (args.dry_run, wait.timeout()) else {
+    let (false, Some(timeout)) = (args.options().dry_run, wait.timeout()) else {
         return run_operation(context, operation, args.options()).await;
     };
     let status = operate_and_watch(context, operation, timeout, |status| !volume_of(status, name).formatting).await?;
@@ -147,7 +144,7 @@ fn volume_of(status: &StatusView, disk_name: &str) -> VolumeView {
 
 impl DiskArgs {
     fn options(&self) -> OperationOptions<'static> {
-        OperationOptions { dry_run: self.dry_run, ..Default::default() }
+        self.dry_run.options()
     }
 }
 

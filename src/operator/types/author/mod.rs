@@ -4,3 +4,4 @@ pub(super) mod comment;
 pub(super) mod fmt;
 pub(super) mod members;
 pub(super) mod render;
+pub(super) mod secrets;

@@ -1,9 +1,12 @@
 //! `hafen logs`: prints the journal of a service, from the nodes on which it runs or last ran.
 
-use crate::error::{CliError, Exit};
+mod follow;
+
+pub use follow::LogFollower;
+
+use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
-use hafen_api::endpoints;
 use hafen_api::types::{LogLine, LogsView, ResourceLog};
 
 /// Show a service's log from the node where it runs or last ran
@@ -13,11 +16,15 @@ use hafen_api::types::{LogLine, LogsView, ResourceLog};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen logs app
+  hafen logs app -f
   hafen logs app -n 200 --node n2
   hafen logs web:1")]
 pub struct LogsArgs {
     /// The resource, group or clone, or one instance of a clone, such as `web:1`
     resource: String,
+    /// Keep running and print new lines, also after a move; JSON has one line for each batch of them
+    #[arg(short, long)]
+    follow: bool,
     /// Read the log of this node instead
     #[arg(long)]
     node: Option<String>,
@@ -30,9 +37,12 @@ pub struct LogsArgs {
 }
 
 pub async fn run(args: &LogsArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let mut query = vec![("lines", args.lines.to_string())];
-    query.extend(args.node.clone().map(|node| ("node", node)));
-    let view: LogsView = context.client()?.call(endpoints::LOGS.argument(&args.resource).query(&query)).await?;
+    let client = context.client()?;
+    let mut follower = LogFollower::new(&client, &args.resource, args.node.as_deref());
+    let view = follower.begin(args.lines).await?;
+    if args.follow {
+        return follow(follower, view, args.format.output).await;
+    }
     match args.format.output {
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => term::print(&format_logs(&args.resource, &view))?,
@@ -43,11 +53,44 @@ pub async fn run(args: &LogsArgs, context: &CliContext) -> Result<Exit, CliError
     Ok(Exit::Ok)
 }
 
+async fn follow(mut follower: LogFollower<'_>, first_view: LogsView, format: OutputFormat) -> Result<Exit, CliError> {
+    let mut logs = first_view.logs;
+    let (mut last_heading, mut last_error) = (None, None);
+    loop {
+        for log in logs.drain(..) {
+            if format == OutputFormat::Json {
+                let line =
+                    serde_json::to_string(&log).map_err(|error| CliError::new(CliErrorKind::Bug, error.to_string()))?;
+                term::print(&(line + "\n"))?;
+                continue;
+            }
+            if last_heading.replace(heading(&log)) != last_heading {
+                term::print(&format_heading(&log))?;
+            }
+            term::print(&log.lines.iter().map(format_line).collect::<String>())?;
+        }
+        tokio::time::sleep(LogFollower::POLL_INTERVAL).await;
+        match follower.new_lines().await {
+            Ok(new_logs) => (logs, last_error) = (new_logs, None),
+            // The daemon may be restarting, or its node failing over.
+            Err(error) if last_error.as_ref() != Some(&error.message) => {
+                term::print_warning(&error.message);
+                last_error = Some(error.message);
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+fn format_heading(log: &ResourceLog) -> String {
+    format!("{}\n", term::bold(&format!("-- {}", heading(log))))
+}
+
 /// The logs, each under a heading. As in `journalctl`, lines that are not from a log begin with two dashes.
 fn format_logs(name: &str, view: &LogsView) -> String {
     let mut text = String::new();
     for log in &view.logs {
-        text += &format!("{}\n", term::bold(&format!("-- {}", heading(log))));
+        text += &format_heading(log);
         text.extend(log.lines.iter().map(format_line));
     }
     for node in &view.also_failed_on {
@@ -70,7 +113,7 @@ fn heading(log: &ResourceLog) -> String {
     format!("{} on {}: {description}", log.resource, log.node)
 }
 
-fn format_line(line: &LogLine) -> String {
+pub fn format_line(line: &LogLine) -> String {
     format!("{} {}: {}\n", term::dim(&term::format_time(line.at_ms)), line.source, line.text.replace('\n', "\n    "))
 }
 
