@@ -94,6 +94,7 @@ impl<T: Transport> RaftLog<T> {
                 .raise(leader, &AckedLogPosition::of_leader(&request.vote, last_sent, request.leader_commit));
         }
         participation_gate.record_leader_commit(request.leader_commit);
+        participation_gate.elections.record_leader_commit(request.leader_commit.map_or(0, |id| id.index));
         encode_response(&raft.append_entries(request).await.map_err(|error| self.stopped_error(&error))?)
     }
 

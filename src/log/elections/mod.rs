@@ -24,6 +24,7 @@ pub(crate) mod heartbeats;
 pub(crate) mod latency;
 
 use super::instance::Raft;
+use super::network::SNAPSHOT_TIMEOUT;
 use super::raft::LogConfig;
 use super::types::RaftNode;
 use hafen_model::{LogIndex, NodeId};
@@ -65,6 +66,8 @@ pub(super) struct ElectionConditions {
     is_allowed_by_daemon: bool,
     /// Whether a voter with a newer log has refused the last candidacy of this node.
     has_seen_newer_log: bool,
+    /// The commit index in the last request of a leader.
+    leader_commit_index: u64,
 }
 
 impl ElectionConditions {
@@ -80,6 +83,7 @@ impl ElectionControl {
             has_joined: false,
             is_allowed_by_daemon: true,
             has_seen_newer_log: false,
+            leader_commit_index: 0,
         };
         Self { conditions: watch::Sender::new(conditions) }
     }
@@ -102,6 +106,18 @@ impl ElectionControl {
 
     pub(super) fn record_newer_log(&self) {
         self.conditions.send_modify(|conditions| conditions.has_seen_newer_log = true);
+    }
+
+    pub(super) fn record_leader_commit(&self, index: u64) {
+        // Nothing waits for this, so it wakes no task.
+        self.conditions.send_if_modified(|conditions| {
+            conditions.leader_commit_index = index;
+            false
+        });
+    }
+
+    fn lacks_committed_entries(&self, raft: &Raft) -> bool {
+        raft.metrics().borrow().last_log_index.unwrap_or(0) < self.conditions.borrow().leader_commit_index
     }
 
     /// Waits until this node has applied the log entry at `joined_at`, which admitted it. Then allows it to stand for
@@ -167,6 +183,12 @@ impl ElectionControl {
                     // Requests may have moved the deadline meanwhile.
                     () = timer.sleep_until(deadline) => {}
                 }
+                continue;
+            }
+            // This node cannot win. The leader sends nothing else while a snapshot is on its way, and a higher term would
+            // make it step down and begin again.
+            if !vote.is_sole_voter && deadline.elapsed() < SNAPSHOT_TIMEOUT && self.lacks_committed_entries(&raft) {
+                tokio::time::sleep(config.election_min).await;
                 continue;
             }
             if deadline.elapsed() > config.append_timeout && vote.voted_for == VotedFor::Leader && !vote.is_sole_voter {

@@ -33,7 +33,7 @@ pub(super) const MAX_SNAPSHOT_BYTES: usize = 64 << 20;
 /// [`MAX_APPEND_BYTES`](super::store::MAX_APPEND_BYTES) plus one entry.
 pub(super) const MAX_RPC_BYTES: usize = 4 << 20;
 /// Timeout for sending, fsyncing and installing a snapshot.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of an append or a vote. It has room for a distant peer, and for two writes of 2 s on either of two links.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long Raft waits before it contacts an unreachable peer again. It doubles with each failure.

@@ -133,6 +133,23 @@ async fn a_node_that_was_away_catches_up_by_snapshot_and_the_log_stays_small() {
     cluster.stop_all().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_that_takes_longer_than_an_election_timeout_arrives() {
+    let config = super::LogConfig { snapshot_after_entries: 20, entries_kept_after_snapshot: 0, ..TEST_CONFIG };
+    let cluster = LogTestCluster::with_voters(&THREE_NODES, config).await;
+    let absent_follower = find_follower(&cluster).await;
+    cluster.stop(absent_follower).await;
+    let leader = cluster.node(cluster.leader().await.as_str());
+    for round in 0..60 {
+        leader.propose(marker_command(&format!("r{round}"))).await.expect("commits");
+    }
+    wait_until("a purge", || leader.running().metrics().borrow().purged.is_some_and(|id| id.index > 30)).await;
+    *cluster.network.snapshot_delay.lock().expect("lock") = config.election_max * 6;
+    cluster.start(absent_follower).await;
+    cluster.wait_for_same_state(&THREE_NODES).await;
+    cluster.stop_all().await;
+}
+
 /// Raft purges the entries that a leader's snapshot contains as soon as the snapshot arrives, before it is known
 /// whether the snapshot can be written.
 #[tokio::test(flavor = "multi_thread")]

@@ -93,6 +93,7 @@ struct InMemoryNetwork {
     link_delay: Mutex<Duration>,
     /// The delay of a vote request.
     vote_delay: Mutex<Duration>,
+    snapshot_delay: Mutex<Duration>,
     /// Append requests arrive, but their answers are lost.
     drops_append_responses: Mutex<bool>,
     /// Nodes that receive no further entries once their log reaches this index.
@@ -135,13 +136,11 @@ impl Transport for InMemoryTransport {
             return Err(TransportError::NotSent("stalled".to_owned()));
         }
         let delay = match kind {
+            RpcKind::Snapshot => *self.network.snapshot_delay.lock().expect("lock"),
             RpcKind::Vote => *self.network.vote_delay.lock().expect("lock"),
-            RpcKind::Append
-            | RpcKind::Snapshot
-            | RpcKind::Forward
-            | RpcKind::AckedPositionQuery
-            | RpcKind::Term
-            | RpcKind::Reverted => Duration::ZERO,
+            RpcKind::Append | RpcKind::Forward | RpcKind::AckedPositionQuery | RpcKind::Term | RpcKind::Reverted => {
+                Duration::ZERO
+            }
         };
         let link_delay = *self.network.link_delay.lock().expect("lock");
         let response = tokio::time::timeout(timeout, async {
