@@ -33,6 +33,17 @@ impl PrimaryRecord {
         if planted(Planted::PositionsIgnored) { 0 } else { highest.unwrap_or(0).saturating_sub(position) }
     }
 
+    /// Which of these nodes would lose the fewest writes as the primary. None if nothing tells them apart.
+    pub fn most_current_of<'a>(&self, nodes: &[&'a NodeId]) -> Option<&'a NodeId> {
+        let last_current = *nodes.iter().max_by_key(|node| self.current_until_ms.get(**node))?;
+        let most_advanced = *nodes.iter().max_by_key(|node| self.position_of(node))?;
+        if nodes.len() == 1 || self.current_until_ms.contains_key(last_current) {
+            let is_overtaken = self.is_ahead_of(most_advanced, last_current) == Some(true);
+            return Some(if is_overtaken { most_advanced } else { last_current });
+        }
+        nodes.iter().all(|node| self.position_of(node).is_some()).then_some(most_advanced)
+    }
+
     /// The last primary needs no position, because it has all writes.
     pub(super) fn lacks_position(&self, node: &NodeId) -> bool {
         self.node.as_ref() != Some(node)

@@ -187,7 +187,7 @@ impl State {
     }
 
     /// Advances `current_until_ms`, the time up to which a node is known to have all writes, for each running primary
-    /// and the replicas that are in sync with it.
+    /// and the replicas that are in sync with it or have no lag.
     pub(crate) fn refresh_replica_sync_times(&mut self) {
         if !self.has(Feature::ReplicaTracking) {
             return;
@@ -195,8 +195,22 @@ impl State {
         let resources_with_healthy_primary: Vec<ResourceId> =
             self.primaries.keys().filter(|resource| self.healthy_primary(resource).is_some()).cloned().collect();
         for resource in resources_with_healthy_primary {
-            let last_check_ms = self.oldest_possible_sync_check_ms(&resource, self.now_ms);
+            let mut last_check_ms = self.oldest_possible_sync_check_ms(&resource, self.now_ms);
+            let mut replicas_without_lag = std::collections::BTreeSet::new();
+            if let Some(sync) = self.primaries.get(&resource).and_then(|record| record.sync.as_ref())
+                && self.has(Feature::DatabaseReports)
+            {
+                last_check_ms = self.now_ms;
+                // While `sync` fails, the lags in the record are old.
+                if !self.observations.values().any(|observations| observations.failing_syncs.contains(&resource)) {
+                    replicas_without_lag = self.replicas_without_lag(&resource, &sync.lags);
+                }
+            }
             let Some(primary_record) = self.primaries.get_mut(&resource) else { continue };
+            for node in replicas_without_lag {
+                let until_ms = primary_record.current_until_ms.entry(node).or_default();
+                *until_ms = self.now_ms.saturating_sub(super::synchronous::MAX_LAG_AGE_MS).max(*until_ms);
+            }
             for node in primary_record.node.iter().chain(&primary_record.in_sync) {
                 if !primary_record.maybe_out_of_sync_since.contains_key(node) {
                     primary_record.current_until_ms.insert(node.clone(), last_check_ms);

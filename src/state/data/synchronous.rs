@@ -16,6 +16,11 @@ use hafen_model::{Incarnation, LogIndex, NodeId, ReplicaLags, ResourceId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
+/// `sync` compares a replica with what the primary had a run earlier.
+const MAX_MEASUREMENT_AGE_MS: u64 = 2_000;
+/// The primary reports a changed lag within this time.
+pub(super) const MAX_LAG_AGE_MS: u64 = 15_000;
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SyncRecord {
@@ -142,6 +147,13 @@ impl State {
         nodes
     }
 
+    /// The replicas that had all writes at a measurement. Commits need not wait for them.
+    pub(super) fn replicas_without_lag(&self, resource: &ResourceId, lags: &ReplicaLags) -> BTreeSet<NodeId> {
+        let mut nodes = self.following_replicas(resource);
+        nodes.retain(|node| lags.get(node) == Some(&0) && self.has(Feature::DatabaseReports));
+        nodes
+    }
+
     pub(crate) fn apply_sync_report(&mut self, ctx: &mut ApplyContext<'_>, report: &SyncReport) -> Result<(), Refusal> {
         let SyncReport { resource, node, incarnation, began, caught_up, lags } = report;
         self.check_current_daemon_run(node, incarnation)?;
@@ -152,7 +164,16 @@ impl State {
             return Err(Refusal::StaleObservation);
         }
         let min_in_sync = self.spec().map_or(0, |spec| spec.files.min_in_sync(resource));
+        let mut replicas_without_lag = self.replicas_without_lag(resource, lags);
+        replicas_without_lag
+            .retain(|node| self.claim_on(resource, node).is_some_and(|claim| claim.granted_at <= *began));
+        let measured_ms = self.proposal_time_ms(ctx);
         let record = self.primaries.get_mut(resource).ok_or(Refusal::StaleObservation)?;
+        for replica in &replicas_without_lag {
+            record.current_until_ms.insert(replica.clone(), measured_ms.saturating_sub(MAX_MEASUREMENT_AGE_MS));
+            // Such a replica must never look newer than the nodes that have every commit.
+            record.current_until_ms.extend(caught_up.iter().chain([node]).map(|node| (node.clone(), measured_ms)));
+        }
         for replica in caught_up {
             mark_in_sync(ctx, record, resource, replica);
             if let Some(switchover) = self.switchovers.get_mut(resource) {
@@ -169,7 +190,7 @@ impl State {
         sync.reported_at = ctx.index;
         sync.unresponsive = &record.in_sync - caught_up;
         sync.lags.clone_from(lags);
-        sync.without_lost_writes.extend(caught_up.iter().chain([node]).cloned());
+        sync.without_lost_writes.extend(caught_up.iter().chain([node]).chain(&replicas_without_lag).cloned());
         Ok(())
     }
 }

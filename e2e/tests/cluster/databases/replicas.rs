@@ -57,6 +57,26 @@ fn an_async_node_delays_no_commit_and_is_promoted_only_by_an_operator() {
 
 #[test]
 #[ignore = "takes minutes: make db-test"]
+fn the_advice_prefers_an_async_replica_to_an_earlier_primary() {
+    let database = Database::generate("postgresql", 3, "n1,n2,n3");
+    database.sh("sed -i 's/^  files:/  replication: { asyncNodes: [n3] }\\n&/' app/app.yaml").ok();
+    database.push();
+    database.wait_for_status("primary on n1; n2 in sync, lag 0 KiB; n3 not in sync, lag 0 KiB");
+    database.sql("n1", hafen_harness::databases::CREATE_SHOP).ok();
+    let (lab, writer) = (database.lab(), database.start_writer());
+    lab.node("n1").off();
+    database.wait_for_status("primary on n2; n1 not in sync; n3 not in sync, lag");
+    writer.wait_for_writes();
+    lab.node("n2").freeze();
+    lab.node("n1").on();
+    lab.node("n2").off();
+    database.wait_for_status("--accept-loss");
+    database.wait_for_status("hafen promote app --on n3 --accept-loss");
+    assert_eq!(database.event_count("on n3 keeps its previous data"), 0);
+}
+
+#[test]
+#[ignore = "takes minutes: make db-test"]
 fn a_logical_slot_follows_the_primary_or_is_named_and_dropped() {
     let database = Database::generate("postgresql", 3, "n1,n2");
     database.add_settings("wal_level = logical");

@@ -153,12 +153,14 @@ fn missing_primary_problem(
     if online_nodes.clone().any(|node| state.replica_behind_reason(spec, resource, node).is_none()) {
         return None;
     }
-    let most_current_node = online_nodes.clone().max_by_key(|node| primary.current_until_ms.get(*node))?;
-    let is_arbitrary = online_nodes.count() > 1 && !primary.current_until_ms.contains_key(most_current_node);
+    let online_nodes = Vec::from_iter(online_nodes);
+    if online_nodes.is_empty() {
+        return None;
+    }
     Some(ProblemKind::NoCurrentReplica {
         resource: resource.clone(),
         newest_data_on: primary.node.as_ref().or(primary.in_sync.first()).cloned(),
-        candidate: (!is_arbitrary).then(|| most_current_node.clone()),
+        candidate: primary.most_current_of(&online_nodes).cloned(),
         silent_nodes: Vec::new(),
     })
 }

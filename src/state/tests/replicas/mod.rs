@@ -463,3 +463,35 @@ fn the_previous_primary_returns_after_a_promotion_that_failed() {
     fixture.advance("drbd:1@n2", Phase::Stopping).unwrap();
     assert!(fixture.may_promote("drbd", "n1"));
 }
+
+#[test]
+fn a_replica_without_lag_is_newer_than_an_earlier_primary_and_has_no_lost_writes() {
+    let mut fixture = replicated_cluster();
+    let [n2, n3] = ["n2", "n3"].map(NodeId::from);
+    let now_ms = 100_000;
+    fixture.state.now_ms = now_ms;
+    let record = fixture.state.primaries.get_mut("drbd").unwrap();
+    (record.in_sync, record.sync) = (Default::default(), Some(Default::default()));
+    record.current_until_ms = [(n3.clone(), now_ms - 5_000)].into();
+    assert_eq!(record.most_current_of(&[&n2, &n3]), Some(&n3));
+
+    fixture.apply_ok(Command::ReportSync(crate::SyncReport {
+        resource: "drbd".into(),
+        node: "n1".into(),
+        incarnation: incarnation("n1", 1, 1),
+        began: fixture.state.index,
+        caught_up: Default::default(),
+        lags: [(n2.clone(), 0)].into(),
+    }));
+    fixture.state.refresh_replica_sync_times();
+    let record = fixture.state.primaries.get_mut("drbd").unwrap();
+    assert_eq!(record.most_current_of(&[&n2, &n3]), Some(&n2));
+    assert!(record.current_until_ms["n1"] > record.current_until_ms[&n2], "its own primary is newer");
+    assert!(record.has_no_lost_writes_on(&n2) && record.in_sync.is_empty());
+
+    let answers = [(n2.clone(), Some(7)), (n3.clone(), Some(8))].into();
+    record.positions = Some(crate::PositionRound { answers, ..Default::default() });
+    assert_eq!(record.most_current_of(&[&n2, &n3]), Some(&n3));
+    record.current_until_ms.clear();
+    assert_eq!(record.most_current_of(&[&n3, &n2]), Some(&n3));
+}
