@@ -89,8 +89,15 @@ serve() {
     exec_server "$1"
 }
 
-# After a power loss, the log may name a primary that is still to start again.
-wait_for_primary() { within 30 primary_answers 2>/dev/null || primary_answers; }
+# After a power loss, the log may name a primary that is still to start again. While it names none, this start may be
+# what keeps the instance from becoming the primary on another node.
+wait_for_primary() {
+    for _ in {1..6}; do
+        ! within 5 primary_answers 2>/dev/null || return 0
+        [ -n "$(named_primary)" ] || break
+    done
+    primary_answers
+}
 
 # New data is made in another directory, so that an interrupted attempt never counts as a database.
 get_data() {
