@@ -77,3 +77,19 @@ fn the_book_has_every_page() {
     pages.insert(summary);
     assert_eq!(pages, pages_in(&["docs", "docs/ci"]));
 }
+
+#[test]
+fn every_command_in_the_manual_exists() {
+    let mut names = BTreeSet::new();
+    for page in pages_in(&["docs"]) {
+        for command in std::fs::read_to_string(page).unwrap().split("`hafen ").skip(1) {
+            names.insert(String::from_iter(command.chars().take_while(char::is_ascii_lowercase)));
+        }
+    }
+    assert!(names.contains("status"));
+    // The manual also quotes messages that begin with "hafen cannot".
+    for name in names.iter().filter(|name| !["", "cannot"].contains(&name.as_str())) {
+        let help = std::process::Command::new(env!("CARGO_BIN_EXE_hafen")).args(["help", name]).output().unwrap();
+        assert!(help.status.success(), "the manual names `hafen {name}`");
+    }
+}

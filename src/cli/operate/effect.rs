@@ -64,7 +64,7 @@ impl<'a> OperationEffectWaiter<'a> {
     /// Returns when the condition holds. Fails if the condition cannot be met without an operator, or after `timeout`.
     pub async fn wait(&self, timeout: Duration) -> Result<(), CliError> {
         let deadline = self.started_at + timeout;
-        let mut progress_line = ProgressLine::since(self.started_at);
+        let mut progress_line = ProgressLine::since(self.started_at).with_log();
         let mut unplaced_timer = SustainedConditionTimer::new(UNPLACED_RESOURCE_TIMEOUT);
         let mut operator_timer = SustainedConditionTimer::new(OPERATOR_NEEDED_CONFIRMATION);
         loop {

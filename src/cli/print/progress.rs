@@ -1,7 +1,7 @@
 //! Shows on a terminal what a command is waiting for, and for how long it has waited.
 //!
 //! The progress is one line on stderr, which is redrawn in place and erased at the end. If stderr is a pipe or a file,
-//! nothing is written, so that logs contain only results. Only `hafen wait`, which does nothing else, logs lines then.
+//! nothing is written, unless the wait may be long: then a line says now and then what is missing.
 
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -38,13 +38,12 @@ impl ProgressLine {
         Self::since(Instant::now())
     }
 
-    /// Like [`Self::new`], but without a terminal it writes a line now and then.
-    pub fn with_log() -> Self {
-        let mut line = Self::new();
-        if line.style == Style::Hidden {
-            line.style = Style::Logged(Duration::ZERO);
+    /// Without a terminal, writes a line now and then.
+    pub fn with_log(mut self) -> Self {
+        if self.style == Style::Hidden {
+            self.style = Style::Logged(self.started_at.elapsed());
         }
-        line
+        self
     }
 
     /// A line for a later phase of a wait that began at `started_at`.

@@ -69,7 +69,7 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
     }
     let client = context.client()?;
     let deadline = Instant::now() + args.timeout;
-    let mut progress_line = ProgressLine::with_log();
+    let mut progress_line = ProgressLine::new().with_log();
     let mut operator_timer = SustainedConditionTimer::new(OPERATOR_NEEDED_CONFIRMATION);
     let mut blocked_timer = SustainedConditionTimer::new(BLOCKED_RESOURCE_TIMEOUT);
     let mut idle_timer = SustainedConditionTimer::new(IDLE_UNHEALTHY_TIMEOUT);
