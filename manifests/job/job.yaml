@@ -2,8 +2,10 @@
 #
 # It needs no package. Set `schedule` (see `man systemd.time`) and `command`, which systemd runs without a shell.
 #
-# Lost writes: a run is missed if it is due during a failover, and cut short if its node fails. A planned move waits up
-# to 80 s for a run to end; a longer timeout of `stop` extends that.
+# `hafen status` shows its last and next run, and `hafen run report` runs it now.
+#
+# Lost writes: a run is cut short if its node fails. One that was due while the timer was stopped follows at its start. A
+# planned move waits up to 80 s for a run to end; a longer timeout of `stop` extends that.
 apiVersion: hafen/v1alpha1
 kind: Resource
 metadata: { name: report }
@@ -19,6 +21,7 @@ spec:
         [Timer]
         OnCalendar={{ params.schedule }}
         AccuracySec=1s
+        Persistent=true
     /etc/systemd/system/job-report.service:
       text: |
         [Service]

@@ -68,7 +68,7 @@ pub use haproxy::proxy_report;
 pub use health::{HealthCheckResult, MAX_PARALLEL_HEALTH_CHECKS, run as run_health_check};
 pub use runner::{AgentRunner, FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, RepairOutcome, RepairScope, RunnerConfig};
 pub use shim::{ShimRequest, ShimResponse, install_shims};
-pub use systemd::{UnitLogEntry, UnitLogError, UnusableUnit};
+pub use systemd::{JobError, LoadedTimer, UnitLogEntry, UnitLogError, UnusableUnit};
 pub use watchdog::{Watchdog, WatchdogError};
 
 use std::path::PathBuf;

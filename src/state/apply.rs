@@ -337,6 +337,7 @@ impl State {
             Command::ReportChecks { node, incarnation, report } => {
                 self.apply_check_report(ctx, node, incarnation, report)
             }
+            Command::Job(command) => self.apply_job_command(ctx, command),
             Command::CorrectClock { leader, from_ms, to_ms } => {
                 self.apply_clock_correction(ctx, leader, *from_ms, *to_ms)
             }

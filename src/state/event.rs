@@ -70,6 +70,8 @@ pub enum EventKind {
     Disk,
     // An operator opened the console of a guest.
     Console,
+    // A run of a job was requested, has ended or was missed.
+    Job,
     /// A value of a newer version.
     #[serde(other)]
     Other,

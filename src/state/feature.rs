@@ -223,6 +223,8 @@ pub enum Feature {
     UnfencedDatabases,
     /// Receivers learn of the warnings of the status.
     WarningNotifications,
+    /// The log records the runs of jobs.
+    JobRuns,
 }
 
 impl Feature {
@@ -332,6 +334,7 @@ impl Feature {
             | Self::FailedPrimariesYield
             | Self::UnfencedDatabases
             | Self::WarningNotifications
+            | Self::JobRuns
             | Self::LostReplicasHoldNothingUp => 6,
         }
     }

@@ -40,6 +40,7 @@ mod durations;
 pub mod event;
 mod feature;
 mod hypothesis;
+pub mod jobs;
 pub mod keys;
 mod maintenance;
 pub mod node_local;
@@ -343,6 +344,9 @@ pub struct State {
     /// Stored since format 6.
     #[serde(skip)]
     pub check_reports: BTreeMap<NodeId, CheckReport>,
+    /// Stored since format 6.
+    #[serde(skip)]
+    pub jobs: BTreeMap<ResourceId, jobs::JobRecord>,
     /// The claims of stateless services that depend on the lease of each node. Stored since format 5.
     #[serde(skip)]
     pub leases: BTreeMap<NodeId, NodeLease>,

@@ -18,6 +18,7 @@ mod gates;
 mod guests;
 mod health;
 mod interrupted;
+mod jobs;
 mod libraries;
 mod listening_ports;
 mod locks;

@@ -48,22 +48,23 @@ impl UnitRunResult {
     /// Reads the result of a unit. Its properties depend on the type of the unit, so all interfaces are read.
     pub(super) async fn read(bus: &Connection, path: &OwnedObjectPath) -> Result<Self, SystemdError> {
         let reply = bus.call_method(Some(SYSTEMD_BUS_NAME), path, Some(PROPERTIES_INTERFACE), "GetAll", &("",)).await?;
-        let mut properties: HashMap<String, OwnedVariant> = reply.body().deserialize()?;
-        let started_micros: u64 = take_property(&mut properties, "ExecMainStartTimestampMonotonic");
-        let ended_micros: u64 = take_property(&mut properties, "ExecMainExitTimestampMonotonic");
-        let main_code = take_property(&mut properties, "ExecMainCode");
-        let main_status = take_property(&mut properties, "ExecMainStatus");
+        Ok(Self::from_properties(&mut reply.body().deserialize()?))
+    }
+
+    pub(super) fn from_properties(properties: &mut HashMap<String, OwnedVariant>) -> Self {
+        let started_micros: u64 = take_property(properties, "ExecMainStartTimestampMonotonic");
+        let ended_micros: u64 = take_property(properties, "ExecMainExitTimestampMonotonic");
+        let main_code = take_property(properties, "ExecMainCode");
+        let main_status = take_property(properties, "ExecMainStatus");
         let main_process = ProcessEnd::new(main_code, main_status);
-        Ok(Self {
-            result: take_property(&mut properties, "Result"),
-            service_type: take_property(&mut properties, "Type"),
+        Self {
+            result: take_property(properties, "Result"),
+            service_type: take_property(properties, "Type"),
             main_process,
             main_run_time: main_process.and(ended_micros.checked_sub(started_micros)).map(Duration::from_micros),
-            failed_start_command: START_COMMAND_SETTINGS
-                .iter()
-                .find_map(|setting| failed_command(&mut properties, setting)),
-            failed_reload_command: failed_command(&mut properties, RELOAD_COMMAND_SETTING),
-        })
+            failed_start_command: START_COMMAND_SETTINGS.iter().find_map(|setting| failed_command(properties, setting)),
+            failed_reload_command: failed_command(properties, RELOAD_COMMAND_SETTING),
+        }
     }
 
     /// Whether the main process runs, and systemd waits for its notification.
@@ -85,6 +86,18 @@ impl UnitRunResult {
             _ => "failed",
         };
         Some(format!("{unit} {cause} (result {})", self.result))
+    }
+
+    /// Why a job has failed, without the name of its program. None if it has not.
+    pub(super) fn describe_job(&self) -> Option<String> {
+        let failed_process = self.failed_start_command.as_ref().map(|(_, end)| *end).or(self.main_process);
+        match (self.result.as_str(), failed_process) {
+            ("exit-code" | "signal" | "core-dump", Some(end)) if end != ProcessEnd::Exited(0) => {
+                Some(format!("it {end}"))
+            }
+            ("exec-condition", _) => None,
+            _ => self.describe("it"),
+        }
     }
 
     /// Why the reload of a unit failed. None if no reload command has failed.

@@ -24,6 +24,8 @@ const LOGS_READ_TIMEOUT: Duration = Duration::from_secs(3);
 const FAILURE_ENTRY_COUNT: usize = 50;
 /// The fields that only systemd's messages about a job, an exit status or a result have (systemd 240 and later).
 const OUTCOME_FIELDS: [&str; 3] = ["JOB_TYPE", "EXIT_CODE", "UNIT_RESULT"];
+/// `SD_MESSAGE_UNIT_SUCCESS` of sd-messages.h.
+const UNIT_SUCCESS_MESSAGE_ID: &str = "7ad2d189f7e94e70a38c781354912448";
 /// The syslog priority `warning`. Smaller numbers are more severe.
 const WARNING_PRIORITY: u8 = 4;
 
@@ -39,6 +41,8 @@ pub struct UnitLogEntry {
     is_progress_message: bool,
     /// Whether this is one of systemd's messages about a start of the unit.
     is_start_message: bool,
+    /// For systemd's message that the unit has ended: its result, such as `success` or `exit-code`.
+    pub(super) unit_result: Option<String>,
 }
 
 /// Why the journal could not be read.
@@ -52,9 +56,26 @@ pub enum UnitLogError {
     Failed(CommandFailure),
 }
 
-/// The last `count` entries of a unit, from all boots.
-pub(super) async fn last_entries(unit: &str, count: usize) -> Result<Vec<UnitLogEntry>, UnitLogError> {
-    read_entries(JOURNALCTL, unit, count, &[], LOGS_READ_TIMEOUT).await
+/// The last `count` entries of a unit and some others, from all boots.
+pub(super) async fn last_entries(
+    unit: &str,
+    other_units: &[String],
+    count: usize,
+) -> Result<Vec<UnitLogEntry>, UnitLogError> {
+    let options = Vec::from_iter(other_units.iter().map(|unit| format!("--unit={unit}")));
+    read_entries(JOURNALCTL, unit, count, &Vec::from_iter(options.iter().map(String::as_str)), LOGS_READ_TIMEOUT).await
+}
+
+/// systemd's last entries about a unit between two times.
+pub(super) async fn entries_of_systemd(
+    unit: &str,
+    since_ms: u64,
+    until_ms: u64,
+) -> Result<Vec<UnitLogEntry>, UnitLogError> {
+    let _ = run_within_timeout(command::program(&[JOURNALCTL, "--sync"], SYNC_TIMEOUT)).await;
+    let [since, until] = [since_ms, until_ms].map(|ms| format!("@{}.{:03}", ms / 1_000, ms % 1_000));
+    let filters = ["--identifier=systemd", "--since", &since, "--until", &until];
+    read_entries(JOURNALCTL, unit, FAILURE_ENTRY_COUNT, &filters, LOGS_READ_TIMEOUT).await
 }
 
 /// The last messages of a unit that has just failed. `since_micros` is the start of its run, in µs since 1970, or 0 if
@@ -85,7 +106,8 @@ async fn read_entries(
 ) -> Result<Vec<UnitLogEntry>, UnitLogError> {
     let unit_option = format!("--unit={unit}");
     let lines_option = format!("--lines={count}");
-    let fields_option = format!("--output-fields=MESSAGE,PRIORITY,SYSLOG_IDENTIFIER,_PID,{}", OUTCOME_FIELDS.join(","));
+    let fields_option =
+        format!("--output-fields=MESSAGE,MESSAGE_ID,PRIORITY,SYSLOG_IDENTIFIER,_PID,{}", OUTCOME_FIELDS.join(","));
     // `--namespace=*` includes units with `LogNamespace=`, and `--all` includes messages of more than 4096 bytes.
     // `--reverse` makes `--lines` count from the end in every version of systemd, also together with `--since`.
     let mut words = vec![journalctl, "--quiet", "--no-pager", "--all", "--reverse", "--output=json", "--namespace=*"];
@@ -123,6 +145,7 @@ fn parse_newest_first(output: &str) -> Vec<UnitLogEntry> {
             message: "older lines are left out, because they are too long".to_owned(),
             is_progress_message: true,
             is_start_message: false,
+            unit_result: None,
         };
         entries.insert(0, notice);
     }
@@ -141,6 +164,10 @@ fn parse_entry(line: &str) -> Option<UnitLogEntry> {
     // The message about a skipped job is the only one that names the unmet setting, as in `(ConditionPathExists=/a)`.
     let names_unmet_condition = message.contains("(Condition");
     let is_routine = is_about_outcome || priority > Some(WARNING_PRIORITY);
+    let unit_result = match fields["MESSAGE_ID"].as_str() {
+        Some(UNIT_SUCCESS_MESSAGE_ID) => Some("success".to_owned()),
+        _ => field_text(&fields["UNIT_RESULT"]),
+    };
     Some(UnitLogEntry {
         at_ms: at_micros / 1_000,
         process: match pid {
@@ -148,6 +175,7 @@ fn parse_entry(line: &str) -> Option<UnitLogEntry> {
             None => identifier,
         },
         message,
+        unit_result: unit_result.filter(|_| pid == Some("1")),
         is_start_message: pid == Some("1") && fields["JOB_TYPE"] == "start",
         is_progress_message: pid == Some("1") && is_routine && !names_unmet_condition,
     })

@@ -14,7 +14,7 @@
 //!
 //! The output of a failed action says how the unit ended, and has the last lines of its journal (`explain`).
 //!
-//! A timer, path or socket unit includes the units that it starts (`triggers`).
+//! A timer, path or socket unit includes the units that it starts (`triggers`). `jobs` reads their runs.
 //!
 //! Units cannot be migrated. A unit is promoted by loading other configuration files, which `runner` handles.
 
@@ -23,11 +23,13 @@ mod drop_in;
 mod error;
 mod explain;
 mod failure;
+mod jobs;
 mod journal;
 mod mount_conditions;
 mod triggers;
 mod unit_state;
 
+pub use jobs::{JobError, LoadedTimer};
 pub use journal::{UnitLogEntry, UnitLogError};
 pub use mount_conditions::MountConditions;
 pub use unit_state::UnusableUnit;
@@ -43,7 +45,9 @@ use explain::FailedAction;
 use futures_util::StreamExt;
 use hafen_model::compat::THIS_NODE_PHRASE;
 use hafen_model::{ActionKind, ExecStatus, InstanceId, OperationSettings};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::{Mutex, mpsc};
 use unit_state::SystemdUnitState;
@@ -70,6 +74,9 @@ pub struct Systemd {
     unit_dir: PathBuf,
     /// The time-out that a stop has if the manifest sets none.
     default_stop_timeout: Duration,
+    /// Each is held while its trigger stops, and while a run is begun by request. So no run begins after the stop.
+    trigger_locks: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
+    job_notes: Mutex<jobs::JobNotes>,
 }
 
 /// How a running unit is made to read its files again.
@@ -89,6 +96,8 @@ impl Systemd {
             daemon_reload_lock: Mutex::default(),
             unit_dir: RUNTIME_UNIT_DIR.into(),
             default_stop_timeout: OperationSettings::SYSTEMD_STOP_TIMEOUT,
+            trigger_locks: Mutex::default(),
+            job_notes: Mutex::default(),
         }
     }
 
@@ -165,9 +174,15 @@ impl Systemd {
         SystemdUnitState::load(&self.bus().await.ok()?, &unit).await.ok()?.why_unusable(&unit)
     }
 
-    /// The last `count` entries of a unit's journal.
+    /// The last `count` entries of the journal of a unit, and of the units that it starts.
     pub async fn log_entries(&self, unit: &str, count: usize) -> Result<Vec<UnitLogEntry>, UnitLogError> {
-        journal::last_entries(&full_unit_name(unit), count).await
+        let unit = full_unit_name(unit);
+        let mut started_units = Vec::new();
+        if triggers::is_trigger(&unit) {
+            let query = async { Ok(SystemdUnitState::load(&self.bus().await?, &unit).await?.triggers) };
+            started_units = query_systemd_or_default(query).await.unwrap_or_default();
+        }
+        journal::last_entries(&unit, &started_units, count).await
     }
 
     /// The `InvocationID` of a unit, which changes with every start. None if the unit does not run.

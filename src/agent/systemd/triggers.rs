@@ -54,6 +54,11 @@ fn ends_by_itself(trigger: &str, unit: &str, state: &SystemdUnitState) -> bool {
 }
 
 impl Systemd {
+    pub(super) async fn lock_trigger(&self, trigger: &str) -> tokio::sync::OwnedMutexGuard<()> {
+        let lock = self.trigger_locks.lock().await.entry(trigger.to_owned()).or_default().clone();
+        lock.lock_owned().await
+    }
+
     pub(super) async fn stop_trigger_and_jobs(
         &self,
         trigger: &str,
@@ -61,7 +66,9 @@ impl Systemd {
     ) -> Result<UnitActionResult, SystemdError> {
         let started_at = Instant::now();
         let bus = self.bus().await?;
+        let guard = self.lock_trigger(trigger).await;
         let result = self.stop(trigger).await?;
+        drop(guard);
         if result.0 != ExecStatus::Exited(0) {
             return Ok(result);
         }
@@ -71,6 +78,9 @@ impl Systemd {
         {
             tokio::time::sleep(POLL_INTERVAL).await;
             jobs = active_jobs(&bus, trigger).await?;
+        }
+        for (_, state) in jobs.iter().filter(|(unit, state)| ends_by_itself(trigger, unit, state)) {
+            self.job_notes.lock().await.stopped_runs.insert(trigger.to_owned(), state.invocation_id.clone());
         }
         let kill_at = started_at + timeout.mul_f64(KILL_JOB_AFTER);
         let stops = jobs.iter().map(|(unit, _)| self.stop_or_kill(&bus, unit, kill_at));

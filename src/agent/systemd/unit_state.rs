@@ -73,21 +73,24 @@ impl SystemdUnitState {
         let reply = bus
             .call_method(Some(SYSTEMD_BUS_NAME), path, Some(PROPERTIES_INTERFACE), "GetAll", &(UNIT_INTERFACE,))
             .await?;
-        let mut properties: HashMap<String, OwnedVariant> = reply.body().deserialize()?;
-        let invocation_id_bytes: Vec<u8> = take_property(&mut properties, "InvocationID");
+        Ok(Self::from_properties(&mut reply.body().deserialize()?))
+    }
+
+    pub(super) fn from_properties(properties: &mut HashMap<String, OwnedVariant>) -> Self {
+        let invocation_id_bytes: Vec<u8> = take_property(properties, "InvocationID");
         let job = properties.remove("Job").and_then(|job| <(u32, OwnedObjectPath)>::try_from(job).ok());
-        Ok(Self {
-            triggers: take_property(&mut properties, "Triggers"),
-            consists_of: take_property(&mut properties, "ConsistsOf"),
+        Self {
+            triggers: take_property(properties, "Triggers"),
+            consists_of: take_property(properties, "ConsistsOf"),
             has_job: job.is_some_and(|(id, _)| id != 0),
-            load_state: take_property(&mut properties, "LoadState"),
-            active_state: take_property(&mut properties, "ActiveState"),
-            sub_state: take_property(&mut properties, "SubState"),
-            unit_file_state: take_property(&mut properties, "UnitFileState"),
-            wanted_by: take_property(&mut properties, "WantedBy"),
-            start_requested_micros: take_property(&mut properties, "ConditionTimestamp"),
+            load_state: take_property(properties, "LoadState"),
+            active_state: take_property(properties, "ActiveState"),
+            sub_state: take_property(properties, "SubState"),
+            unit_file_state: take_property(properties, "UnitFileState"),
+            wanted_by: take_property(properties, "WantedBy"),
+            start_requested_micros: take_property(properties, "ConditionTimestamp"),
             invocation_id: invocation_id_bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
-        })
+        }
     }
 
     /// Whether a job that should have left the unit running (start, reload or restart) has done so.

@@ -15,7 +15,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
         ],
     ),
     ("Before a push", &["fmt", "diff", "simulate", "explain", "render", "comment"]),
-    ("Daily operation", &["overview", "output", "stop", "start", "maintenance", "vm", "disk", "confirm"]),
+    ("Daily operation", &["overview", "output", "run", "stop", "start", "maintenance", "vm", "disk", "confirm"]),
     ("Troubleshooting and recovery", &["ack", "revert", "suspend", "resume", "recover", "promote", "rejoin"]),
     (
         "Setup and administration",

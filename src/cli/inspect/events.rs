@@ -230,6 +230,7 @@ fn format_line(event: &EventView, text: &str) -> String {
         | EventKind::Cleanup
         | EventKind::Leader
         | EventKind::Announced
+        | EventKind::Job
         | EventKind::Other => padded_kind,
     };
     // A node of an earlier release may have stored a reason with line breaks.

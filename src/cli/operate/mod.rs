@@ -14,6 +14,7 @@ pub(crate) mod request;
 pub(crate) mod restart;
 pub mod revert;
 pub mod rollout;
+pub(crate) mod run;
 pub(crate) mod stop;
 pub(crate) mod suspend;
 pub(crate) mod vm;

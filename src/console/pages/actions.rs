@@ -139,6 +139,7 @@ impl ConsoleAction {
             | Operation::RebootGuest { .. }
             | Operation::BackUpGuest { .. }
             | Operation::CheckHosts
+            | Operation::RunJob { .. }
             | Operation::Promote { .. }
             | Operation::Rejoin { .. }
             | Operation::Restart { .. }

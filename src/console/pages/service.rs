@@ -53,7 +53,7 @@ pub fn service_page(
         .half {
             .stack {
                 @for balancer in &explanation.balancers { (backends_section(balancer)) }
-                (volumes_section(ctx, name))
+                (volumes_section(ctx, name)) (job_section(ctx, name))
                 (placement_reasons(ctx, explanation, row)) (start_order(map, row))
                 @if let Some(failure_details) = failure_details { (failure_details.manifest_section(ctx, None)) }
             }
@@ -105,6 +105,21 @@ fn volumes_section(ctx: PageContext<'_>, name: &str) -> Markup {
     }
     let table = html! { table.facts { @for (path, text) in rows { tr { th scope="row" { (path) } td { (text) } } } } };
     section("Volumes", html! { code.cmd { "hafen disk list" } }, table)
+}
+
+fn job_section(ctx: PageContext<'_>, name: &str) -> Markup {
+    let Some(job) = ctx.cached_status.status.jobs.iter().find(|job| job.resource == name) else { return html! {} };
+    let table = html! {
+        table.facts {
+            @for (title, run) in [("Current run", &job.current_run), ("Last run", &job.last_run)] {
+                @if let Some(run) = run {
+                    tr { th scope="row" { (title) } td { (ctx.time_element(run.started_ms)) ", " (run.summary) } }
+                }
+            }
+            @if let Some(time_ms) = job.next_run_ms { tr { th scope="row" { "Next run" } td { (ctx.time_element(time_ms)) } } }
+        }
+    };
+    section("Runs", html! { code.cmd { "hafen run " (name) } }, table)
 }
 
 fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {

@@ -3,6 +3,7 @@
 
 use super::fencing;
 use super::grants_file::GrantsFile;
+use super::jobs;
 use super::pair::LogRequest;
 use super::transport::PeerTransport;
 use crate::deploy::{commit_status, device_names};
@@ -70,7 +71,7 @@ impl EffectExecutor {
             Effect::RunAgent { op, request } => {
                 let executor = self.clone();
                 self.spawn(async move {
-                    let outcome = executor.runner.run(request.clone()).await;
+                    let outcome = jobs::run_with_handover(&executor.log, &executor.runner, request.clone()).await;
                     let key = ClaimKey { instance: request.instance.clone(), node: request.node.clone() };
                     executor.agent_outputs.record(request, &outcome);
                     let _ = executor.events.send(NodeEvent::OpFinished { op, outcome });

@@ -13,6 +13,7 @@ mod fenced_state_file;
 pub(crate) mod fencing;
 mod grants_file;
 mod guests;
+mod jobs;
 mod latency;
 pub(crate) mod lease_rounds;
 mod outage_file;
@@ -287,6 +288,7 @@ fn spawn_background_tasks(
     tasks.spawn("announcements", clients::addresses::announce(daemon.clone()));
     tasks.spawn("address conflicts", clients::addresses::watch_conflicts(daemon.clone()));
     tasks.spawn("databases", crate::databases::follow_claims(daemon.clone()));
+    tasks.spawn("jobs", jobs::follow_claims(daemon.clone()));
     tasks.spawn("external checks", clients::external_checks::follow_target(daemon.clone()));
     tasks.spawn("free space of databases", disk::watch_databases(daemon.clone()));
     tasks.spawn("free space", disk::watch_free_space(daemon.clone(), data_dir.to_owned()));

@@ -13,6 +13,7 @@ pub mod drain_return;
 pub mod fence_check;
 pub mod fencing;
 mod guests;
+mod jobs;
 pub mod last_backend;
 mod names;
 mod overrides;
@@ -126,6 +127,7 @@ fn build_commands(state: &State, request: &OperateRequest, operator: &str) -> Re
         Operation::RebootGuest { resource } => guests::reboot(&override_request, resource),
         Operation::PowerOffGuest { resource } => guests::power_off(&override_request, resource),
         Operation::BackUpGuest { resource } => guests::back_up(state, resource, operator),
+        Operation::RunJob { resource } => jobs::run(state, resource, operator),
         Operation::CheckHosts => guests::check_hosts(state),
         Operation::DestroyDisk { disk } => {
             disks::prepare_disk_decision(state, request, disk, OperatorDiskDecision::Destroy, operator)

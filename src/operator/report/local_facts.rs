@@ -1,6 +1,7 @@
 //! What only one node knows, and the problems and warnings that follow from it.
 
 use super::balancers::{balancer_problems, template_backend_warnings};
+use super::jobs::job_warnings;
 use super::keys::key_warnings;
 use super::libraries::{DeletedLibraryReports, deleted_library_warnings};
 use super::protections::missing_protections;
@@ -76,6 +77,7 @@ impl LocalFacts {
             let message = format!("a part of hafen on {} has crashed at {location}; {CRASH_ADVICE}", self.node);
             warnings.push(Warning { subject: format!("crash {}", self.node), message });
         }
+        warnings.extend(job_warnings(state, self.log_clock_ms));
         warnings.extend(Warning::all_about("manifests", self.target_warnings.clone()));
         warnings.extend(Warning::all_about("template servers", template_backend_warnings(state, &self.proxy_reports)));
         warnings.extend(Warning::all_about("libraries", deleted_library_warnings(state, &self.deleted_libraries)));

@@ -29,10 +29,17 @@ pub fn select_logs(
     for member in members {
         let is_selected =
             |id: &InstanceId| id.resource == *member && (name.number.is_none() || id.number == name.number);
-        let instances_by_node = match node {
+        let mut instances_by_node = match node {
             Some(node) => BTreeMap::from([(node.clone(), InstanceId::plain(member.clone()))]),
             None => last_places(state, events, is_selected),
         };
+        if let Some(run) = state
+            .job_record(member)
+            .and_then(|record| record.last_run.as_ref())
+            .filter(|run| node.is_none() && state.is_online(&run.node))
+        {
+            instances_by_node.insert(run.node.clone(), InstanceId::plain(member.clone()));
+        }
         for (key, history) in &state.history {
             if is_selected(&key.instance) && history.fail_count > 0 && !instances_by_node.contains_key(&key.node) {
                 selection.also_failed_on.insert(key.node.clone());

@@ -9,6 +9,7 @@ pub mod events;
 pub mod guests;
 pub mod history;
 pub(crate) mod hosts;
+mod jobs;
 pub mod keys;
 pub mod libraries;
 pub mod local_facts;

@@ -149,6 +149,7 @@ pub fn missing_protections_of_operation(state: &State, operation: &Operation) ->
         | Operation::PowerOffGuest { .. }
         | Operation::BackUpGuest { .. }
         | Operation::CheckHosts
+        | Operation::RunJob { .. }
         | Operation::FormatDisk { .. }
         | Operation::SwitchDisk { .. }
         | Operation::AcceptDisk { .. } => &[],

@@ -202,6 +202,7 @@ pub fn button_label_and_cli_command(operation: &Operation) -> (String, String) {
         Operation::RebootGuest { resource } => (format!("Reboot {resource}"), format!("vm reboot {resource}")),
         Operation::PowerOffGuest { resource } => (format!("Force {resource} off"), format!("vm power-off {resource}")),
         Operation::BackUpGuest { resource } => (format!("Back up {resource}"), format!("vm backup {resource}")),
+        Operation::RunJob { resource } => (format!("Run {resource} now"), format!("run {resource}")),
         Operation::CheckHosts => ("Check the hosts".into(), "vm check".into()),
         Operation::FormatDisk { disk } => (format!("Format {disk}"), format!("disk format {disk}")),
         Operation::SwitchDisk { resource, path, from, to } => {

@@ -19,6 +19,7 @@ mod diff;
 mod edit;
 mod guests;
 mod history;
+mod jobs;
 mod logs;
 mod notifications;
 mod overview;
@@ -47,6 +48,7 @@ pub use diff::{Change, ChangeKind, DiffView, FieldChange};
 pub use edit::{EditRequest, EditView, RevertRequest, TextView};
 pub use guests::{BackupView, DiskView, GuestBackupView, GuestView, GuestsView, HostView, VolumeUsageView, VolumeView};
 pub use history::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
+pub use jobs::{JobResultView, JobRunView, JobView};
 pub use logs::{LogLine, LogsView, ResourceLog};
 pub use notifications::{NotificationView, NotificationsView, NotifyTestResult, NotifyTestView};
 pub use overview::{

@@ -185,6 +185,10 @@ pub enum Operation {
     },
     /// Makes all nodes check whether they could run and take over virtual machines.
     CheckHosts,
+    /// Begins a run of a job, unless one is under way.
+    RunJob {
+        resource: String,
+    },
     /// Promotes the replica on this node. The clone must have `promoteIf`.
     #[serde(rename_all = "camelCase")]
     Promote {

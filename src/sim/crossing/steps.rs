@@ -107,6 +107,8 @@ impl Shape {
     pub fn actions(self) -> Vec<Step> {
         let mut steps = node_actions(self.kind().nodes().len() - 1);
         steps.extend(if self == Self::Guest { guest_actions() } else { [service_actions(), commits()].concat() });
+        // The simulator has no timers, so it can only try the refusal.
+        steps.push(step("run what is no job", [command(Operation::RunJob { resource: "web".into() })]));
         steps
     }
 }

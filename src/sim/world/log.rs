@@ -106,6 +106,7 @@ fn is_shown_in_script_trace(event: &Event) -> bool {
         | EventKind::InSync
         | EventKind::Disk
         | EventKind::Console
+        | EventKind::Job
         | EventKind::Report
         | EventKind::Other => false,
     }

@@ -45,6 +45,9 @@ impl State {
         }
         let removed_count = record_count_before - self.history.len() - self.halted.len();
         self.fenced_for_stop.retain(|name, _| !scope.covers_resource(name));
+        for (_, job) in self.jobs.iter_mut().filter(|(name, _)| node.is_none() && scope.covers_resource(name)) {
+            (job.is_failure_cleared, job.missed_run_ms) = (true, None);
+        }
         for clone in self.updates.keys().cloned().collect::<Vec<_>>() {
             if self.update_halt(&clone).is_some_and(|halt| scope.covers(&halt.resource, &halt.node)) {
                 self.retry_update(&clone);

@@ -86,7 +86,7 @@ impl Command {
             | Self::Restart { .. }
             | Self::Lease(_)
             | Self::CorrectClock { .. } => 5,
-            Self::ProbeNotRun { .. } | Self::ConfirmLinks { .. } | Self::ReportChecks { .. } => 6,
+            Self::ProbeNotRun { .. } | Self::ConfirmLinks { .. } | Self::ReportChecks { .. } | Self::Job(_) => 6,
             Self::Advance { to, .. } => match to {
                 Phase::Reloading => 2,
                 Phase::Starting

@@ -556,6 +556,7 @@ pub enum Command {
         incarnation: Incarnation,
         report: crate::CheckReport,
     },
+    Job(crate::jobs::JobCommand),
 }
 
 /// The verdict of a scheduled check of a fencing device.

@@ -29,6 +29,7 @@ impl State {
             halted,
             outgoing_primaries,
             first_positions,
+            jobs,
             // `prune_unreferenced_records` and `apply_renames` have special rules for these.
             specs: _,
             definitions: _,
@@ -102,6 +103,7 @@ impl State {
             Records { entries: &mut rollout.found_running, follows_rename: false, stays_until_stopped: false },
             Records { entries: outgoing_primaries, follows_rename: false, stays_until_stopped: false },
             Records { entries: first_positions, follows_rename: false, stays_until_stopped: false },
+            Records { entries: jobs, follows_rename: true, stays_until_stopped: false },
             Records { entries: halted, follows_rename: true, stays_until_stopped: false },
             Records { entries: fenced_for_stop, follows_rename: true, stays_until_stopped: true },
             Records { entries: durations, follows_rename: false, stays_until_stopped: true },

@@ -4,6 +4,7 @@
 //! writes with the one that is stored.
 
 use super::*;
+use crate::jobs::{JobCommand, JobRecord, JobReport, JobResult, NextRun};
 use crate::pair::{Alone, AloneProof};
 use crate::storage::snapshot::{FORMAT, SnapshotError, decode, decode_entry, encode, encode_entry};
 use hafen_model::spec::address::HardwareAddress;
@@ -479,7 +480,21 @@ fn format6_sample() -> (Entry, State) {
     commands.push(Command::ReportChecks { node: "n3".into(), incarnation, report });
     let subjects = std::collections::BTreeSet::from(["job backup".to_owned()]);
     state.notifications.reported_warnings.clone_from(&subjects);
-    commands.push(Command::Notification(crate::notifications::NotificationCommand::WarningsChanged { subjects, text: "it failed".into() }));
+    commands.push(Command::Notification(crate::notifications::NotificationCommand::WarningsChanged {
+        subjects,
+        text: "it failed".into(),
+    }));
+    let report = JobReport {
+        run: Some((70, JobResult::Failed { duration_ms: 5, cause: "it exited with status 1".into() })),
+        last_trigger_ms: Some(70),
+        next_run: Some(NextRun { at_ms: 170, tolerance_ms: 10 }),
+        has_calendar: true,
+        answered_request: Some(seen_index),
+    };
+    state.jobs.insert("backup".into(), JobRecord::default().with_report(&"n3".into(), &report, 80));
+    let key = crate::ClaimKey { instance: hafen_model::InstanceId::plain("backup"), node: "n3".into() };
+    commands.push(Command::Job(JobCommand::Report { key, epoch: hafen_model::Epoch(7), report }));
+    commands.push(Command::Job(JobCommand::RequestRun { resource: "backup".into(), by: "ann".into() }));
     (Entry { at_ms: 95, commands }, state)
 }
 

@@ -6,6 +6,7 @@ mod containers;
 mod databases;
 mod external;
 mod files;
+mod jobs;
 mod logs;
 mod migration;
 mod mounts;

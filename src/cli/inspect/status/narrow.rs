@@ -19,6 +19,7 @@ pub(super) fn narrow(mut status: StatusView, selection: &Selection) -> StatusVie
     status.updates.retain(|update| groups.iter().any(|group| group.name == update.clone));
     status.replication.retain(|view| is_shown(&view.resource));
     status.balancers.retain(|balancer| is_shown(&balancer.name) || is_shown(&balancer.backend_resource));
+    status.jobs.retain(|job| is_shown(&job.resource));
     status.guests.retain(|guest| is_shown(&guest.name));
     status.disks.retain(|disk| is_shown(&disk.guest));
     status.hosts.retain(|host| selection.is_node(&host.node));

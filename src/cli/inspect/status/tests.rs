@@ -80,6 +80,7 @@ pub fn healthy_status() -> StatusView {
         pending_files: Vec::new(),
         warnings: Vec::new(),
         warning_details: Vec::new(),
+        jobs: Vec::new(),
         blocked_files: Vec::new(),
         needs_operator: Vec::new(),
         guests: Vec::new(),

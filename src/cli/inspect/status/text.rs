@@ -3,8 +3,8 @@
 use super::short_revision;
 use crate::print::{balancers, problems, term};
 use hafen_api::types::{
-    AttemptOutcome, FencingView, Health, LinkView, MembershipView, NodeView, OverrideView, ResourceView, StatusView,
-    TrialView, TrustView, Verdict, VerdictView,
+    AttemptOutcome, FencingView, Health, JobResultView, JobView, LinkView, MembershipView, NodeView, OverrideView,
+    ResourceView, StatusView, TrialView, TrustView, Verdict, VerdictView,
 };
 use hafen_model::compat::split_quoted_output;
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ pub(super) fn format_narrowed_text(status: &StatusView) -> String {
 
 fn format_sections(status: &StatusView) -> String {
     let last_fencing = status.fencing.first().map(|attempt| fencing_attempt_rows(attempt, status));
-    let sections: [(&str, Vec<Row>); 13] = [
+    let sections: [(&str, Vec<Row>); 14] = [
         ("nodes", status.nodes.iter().map(|node| node_row(node, status)).collect()),
         ("resources", status.resources.iter().map(|row| resource_row(row, status)).collect()),
         ("updates", status.updates.iter().map(|update| vec![update.clone.clone(), update.summary()]).collect()),
@@ -42,6 +42,7 @@ fn format_sections(status: &StatusView) -> String {
         ("fencing levels", fencing_level_rows(status)),
         ("fencing devices", device_rows(status)),
         ("replication", status.replication.iter().map(|view| vec![view.resource.clone(), view.summary()]).collect()),
+        ("jobs", status.jobs.iter().map(|job| job_row(job, status.now_ms)).collect()),
         ("volumes", volume_rows(status)),
         ("virtual machines", guest_rows(status)),
         ("overrides", status.overrides.iter().map(|override_| override_row(override_, status.now_ms)).collect()),
@@ -334,6 +335,25 @@ fn device_rows(status: &StatusView) -> Vec<Row> {
         }
     }
     rows
+}
+
+fn job_row(job: &JobView, now_ms: u64) -> Row {
+    let last_run = match &job.last_run {
+        Some(run) if run.result == JobResultView::Succeeded => {
+            format!("last run {} ago {}", term::format_age(now_ms, run.started_ms), run.summary)
+        }
+        Some(run) => {
+            term::style_warning(&format!("last run {} ago {}", term::format_age(now_ms, run.started_ms), run.summary))
+        }
+        None => "no run yet".to_owned(),
+    };
+    let next_run = match (&job.current_run, job.next_run_ms) {
+        (Some(run), _) => format!("running on {} for {}", run.node, term::format_age(now_ms, run.started_ms)),
+        (None, Some(time_ms)) if time_ms > now_ms => format!("next in {}", term::format_age(time_ms, now_ms)),
+        (None, Some(_)) => "the next is due".to_owned(),
+        (None, None) => "none is scheduled".to_owned(),
+    };
+    vec![job.resource.clone(), format!("{last_run}; {next_run}")]
 }
 
 fn volume_rows(status: &StatusView) -> Vec<Row> {

@@ -85,6 +85,7 @@ pub fn preflight(
         | Operation::AdoptDisk { .. }
         | Operation::BackUpGuest { .. }
         | Operation::CheckHosts
+        | Operation::RunJob { .. }
         | Operation::Promote { .. }
         | Operation::Rejoin { .. }
         | Operation::RollingRestart { .. }

@@ -85,6 +85,12 @@ families! {
         "The time since the last complete backup of a guest began. There is no sample before the first one."
     BACKUP_FAILED: Gauge "hafen_guest_backup_failed" ["guest"]
         "1 if the last backup of a guest has failed or was aborted."
+    JOB_FAILED: Gauge "hafen_job_failed" ["resource"]
+        "1 if the last run of a job has failed or was interrupted. There is no sample before the first one."
+    JOB_AGE: Gauge "hafen_job_age_seconds" ["resource"]
+        "The time since the last run that has ended began."
+    JOB_DURATION: Gauge "hafen_job_duration_seconds" ["resource"]
+        "The duration of that run."
     BALANCER_BACKENDS: Gauge "hafen_balancer_backends" ["balancer", "health"]
         "The number of backends that are up, out, down or unknown."
     CERTIFICATE_REMAINING: Gauge "hafen_certificate_remaining_seconds" ["balancer", "certificate", "node"]

@@ -13,7 +13,9 @@ pub use families::FAMILIES;
 
 use super::is_lost;
 use super::overview::map::placement_table_view;
-use crate::types::{BackendHealth, Health, MapRow, MapView, MembershipView, ProblemSeverity, StatusView};
+use crate::types::{
+    BackendHealth, Health, JobResultView, MapRow, MapView, MembershipView, ProblemSeverity, StatusView,
+};
 use families as metric;
 use hafen_model::{CloneSpec, ResourceId, Spec};
 use hafen_state::{DiskReplicaState, State};
@@ -52,6 +54,7 @@ pub fn render(input: &MetricsInput, survivable_losses: Option<u32>) -> String {
     }
     add_failures_and_durations(&mut samples, state);
     add_backups(&mut samples, status);
+    add_jobs(&mut samples, status);
     add_disks(&mut samples, status);
     add_balancers(&mut samples, status);
     add_fencing(&mut samples, state, status);
@@ -181,6 +184,17 @@ fn add_backups(samples: &mut Samples, status: &StatusView) {
         samples.add(metric::BACKUP_FAILED, [&guest.name], backup.failure.is_some());
         if let Some(last) = &backup.last {
             samples.add(metric::BACKUP_AGE, [&guest.name], status.now_ms.saturating_sub(last.started_ms) as f64 / 1e3);
+        }
+    }
+}
+
+fn add_jobs(samples: &mut Samples, status: &StatusView) {
+    for job in &status.jobs {
+        let Some(run) = &job.last_run else { continue };
+        samples.add(metric::JOB_FAILED, [&job.resource], run.result != JobResultView::Succeeded);
+        samples.add(metric::JOB_AGE, [&job.resource], age_in_seconds(status, run.started_ms));
+        if let Some(duration_ms) = run.duration_ms {
+            samples.add(metric::JOB_DURATION, [&job.resource], seconds(duration_ms));
         }
     }
 }

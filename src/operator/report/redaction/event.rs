@@ -41,6 +41,7 @@ fn may_quote_program(event: &Event) -> bool {
         | EventKind::Announced
         | EventKind::Reloaded
         | EventKind::InSync
+        | EventKind::Job
         | EventKind::Console => false,
     }
 }

@@ -50,6 +50,7 @@ pub fn redacted_state(original: &State) -> State {
         fencing_latencies: _,
         outgoing_primaries: _,
         first_positions: _,
+        jobs: _,
         data_locations: _,
         excused_claims: _,
         leases: _,

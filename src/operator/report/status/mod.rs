@@ -95,6 +95,7 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
         balancers: Vec::new(),
         replication: replication::replication_views(state),
         updates: updates.iter().map(|update| update_view(state, update)).collect(),
+        jobs: super::jobs::job_views(state),
         guests,
         disks,
         hosts,

@@ -80,6 +80,9 @@ pub struct StatusView {
     /// The rolling updates that are not finished.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub updates: Vec<super::UpdateView>,
+    /// The jobs, sorted by name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<super::JobView>,
     /// The virtual machines.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guests: Vec<super::GuestView>,

@@ -53,6 +53,7 @@ const ACTIONS: &[(&str, CoveredBy)] = &[
     ("powerOffGuest", GuestTest),
     ("backUpGuest", GuestTest),
     ("checkHosts", NoButton),
+    ("runJob", NoButton),
     ("ban", NoButton),
     ("promote", NoButton),
     ("rejoin", NoButton),

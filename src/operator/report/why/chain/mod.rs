@@ -163,6 +163,7 @@ impl EarlierEvents<'_> {
             | EventKind::InSync
             | EventKind::Disk
             | EventKind::Console
+            | EventKind::Job
             | EventKind::Report
             | EventKind::Other => false,
         })?;
@@ -235,6 +236,7 @@ fn find_cause(earlier_events: &EarlierEvents<'_>) -> Option<CausingEvent> {
         | EventKind::InSync
         | EventKind::Disk
         | EventKind::Console
+        | EventKind::Job
         | EventKind::Report
         | EventKind::Other => None,
     }
@@ -345,6 +347,7 @@ fn manifest_explaining_event(spec: &Spec, event: &Event) -> Option<RuleView> {
         | EventKind::InSync
         | EventKind::Disk
         | EventKind::Console
+        | EventKind::Job
         | EventKind::Report
         | EventKind::Other => None,
     }
