@@ -55,12 +55,14 @@ impl<'a> Message<'a> {
         variables.map(|(name, value)| (format!("CRM_alert_{name}"), value)).into()
     }
 
-    /// The notification that names the message: an outage that has not ended, or else the newest one.
+    /// The notification that names the message: an outage that has not ended, or else the newest one. A
+    /// warning names it only if there is nothing else.
     pub(super) fn main_notification(self) -> Option<&'a Notification> {
-        use NotificationKind::{Degraded, Down, Healthy};
+        use NotificationKind::{Degraded, Down, Healthy, Warning, WarningsEnded};
         let notifications = &self.batch.notifications;
         let health = notifications.iter().rfind(|notification| matches!(notification.kind, Down | Degraded | Healthy));
-        health.filter(|notification| notification.kind == Down).or(notifications.last())
+        let newest = notifications.iter().rfind(|notification| !matches!(notification.kind, Warning | WarningsEnded));
+        health.filter(|notification| notification.kind == Down).or(newest).or(notifications.last())
     }
 
     /// The title consists of names and hafen's own words.
