@@ -16,7 +16,7 @@ pub(super) fn run(state: &State, name: &str, operator: &str) -> Result<PreparedO
         return Err(ApiError::refused(format!(
             "{name} is no job: that is a resource with a systemd timer, and no clone"
         ))
-        .hint(format!("`hafen start {name}` and `hafen restart {name}` act on any service")));
+        .hint("the agent of a job is `systemd:NAME.timer`"));
     }
     if !state.has(Feature::JobRuns) {
         return Err(ApiError::refused("jobs can be run only after the upgrade is finished")
