@@ -201,7 +201,9 @@ impl State {
         if previous.requested_at != record.requested_at {
             record.last_event_ms = 0;
         }
-        if let Some(run) = record.last_run.as_ref().filter(|_| record.last_run != previous.last_run) {
+        if let Some(run) = &record.last_run
+            && record.last_run != previous.last_run
+        {
             let kind_of = |run: &JobRun| std::mem::discriminant(&run.result);
             let ends_like_previous = previous.last_run.as_ref().map(kind_of) == Some(kind_of(run));
             if !ends_like_previous || ctx.at_ms.abs_diff(record.last_event_ms) >= MIN_EVENT_INTERVAL_MS {

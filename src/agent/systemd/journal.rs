@@ -175,7 +175,7 @@ fn parse_entry(line: &str) -> Option<UnitLogEntry> {
             None => identifier,
         },
         message,
-        unit_result: unit_result.filter(|_| pid == Some("1")),
+        unit_result: if pid == Some("1") { unit_result } else { None },
         is_start_message: pid == Some("1") && fields["JOB_TYPE"] == "start",
         is_progress_message: pid == Some("1") && is_routine && !names_unmet_condition,
     })

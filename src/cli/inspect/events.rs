@@ -102,7 +102,9 @@ pub async fn run(args: &EventsArgs, context: &CliContext) -> Result<Exit, CliErr
     let mut view = fetch(&client, &filter).await?;
     let mut last_index = view.events.last().map(|event| event.index).or(args.after);
     view.events.retain(|event| filter.shows(event));
-    if let Some(selection) = filter.selection.as_ref().filter(|_| view.events.is_empty()) {
+    if let Some(selection) = &filter.selection
+        && view.events.is_empty()
+    {
         selection.ensure_exists()?;
     }
     if args.format.output == OutputFormat::Json && !args.follow {

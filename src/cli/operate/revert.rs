@@ -45,7 +45,9 @@ pub async fn run(args: &RevertArgs, context: &CliContext) -> Result<Exit, CliErr
     ensure_not_refused(&preview)?;
     list_undone_commits(&client).await;
     if options.dry_run {
-        if let Some(plan_view) = preview.check.plan.as_ref().filter(|_| !options.prints_json) {
+        if let Some(plan_view) = &preview.check.plan
+            && !options.prints_json
+        {
             term::print(&plan::format_text(plan_view, Detail::Concise))?;
         }
         term::print_stderr("dry run: nothing was changed");

@@ -89,7 +89,8 @@ impl ProgressLine {
                     return None;
                 }
                 let line = format!("[{}:{:02}] waiting: {message}\n", seconds / 60, seconds % 60);
-                (self.style, self.shown_line) = (Style::Logged(elapsed), Some(message));
+                self.style = Style::Logged(elapsed);
+                self.shown_line = Some(message);
                 return Some(line);
             }
             Style::Appended => format!("{message}\n"),

@@ -120,9 +120,12 @@ pub(super) async fn run_with_handover(
     request: AgentRequest,
 ) -> AgentOutcome {
     let timer = timer_of_job(&request.instance, &request.definition.resource.agent);
-    let (Some(timer), Some(epoch)) = (timer.filter(|_| log.state().has(Feature::JobRuns)), request.epoch) else {
+    let (Some(timer), Some(epoch)) = (timer, request.epoch) else {
         return runner.run(request).await;
     };
+    if !log.state().has(Feature::JobRuns) {
+        return runner.run(request).await;
+    }
     let key = ClaimKey { instance: request.instance.clone(), node: request.node.clone() };
     let job = ClaimedJob { key, epoch, timer: timer.to_owned() };
     let JobRecord { last_trigger_ms, has_calendar, requested_at, .. } = record_of(&log.state(), &job.key);

@@ -24,7 +24,11 @@ pub(super) fn job_views(state: &State) -> Vec<JobView> {
             resource: name.to_string(),
             last_run: record.last_run.as_ref().map(run_view),
             current_run: None,
-            next_run_ms: record.next_run.filter(|_| is_timer_active(state, name)).map(|next_run| next_run.at_ms),
+            next_run_ms: if is_timer_active(state, name) {
+                record.next_run.map(|next_run| next_run.at_ms)
+            } else {
+                None
+            },
             is_run_requested: record.requested_at.is_some(),
         };
         match &record.current_run {
@@ -51,7 +55,8 @@ fn run_view(run: &JobRun) -> JobRunView {
 pub(super) fn job_warnings(state: &State, now_ms: u64) -> Vec<Warning> {
     let mut warnings = Vec::new();
     for (name, record) in jobs(state) {
-        if let Some(run) = record.last_run.as_ref().filter(|_| !record.is_failure_cleared)
+        if let Some(run) = record.last_run.as_ref()
+            && !record.is_failure_cleared
             && !matches!(run.result, JobResult::Succeeded { .. })
         {
             let message = format!(

@@ -52,7 +52,9 @@ fn check(status: &StatusView, down_resources: &[String], denies_warnings: bool) 
         [name] => format!("{name} is {condition}; {}", status.summary),
         [name, others @ ..] => format!("{name} and {} more are {condition}; {}", others.len(), status.summary),
     };
-    if let Some(warning) = status.warnings.first().filter(|_| status.problems.is_empty()) {
+    if let Some(warning) = status.warnings.first()
+        && status.problems.is_empty()
+    {
         summary += &format!("; warning: {warning}");
     }
     let mut text = format!(
